@@ -79,19 +79,20 @@ impl Login {
         let Some((first, others)) = matches.split_first() else {
             return Err(rejection);
         };
-        let mut login = CiLogin::default();
-        login.subject = claims["sub"]
-            .as_str()
-            .map(|subject| format!("{subject:.MAX_SUBJECT_CHARS$}"));
+        let subject = claims["sub"].as_str();
         let namespace = claims["kubernetes.io"]["namespace"].as_str();
-        login.namespace = namespace
-            .filter(|name| check_name(name).is_ok())
-            .map(str::to_owned);
-        for account in others {
-            login
-                .others
-                .push((account.name.clone(), credential_of(account)));
-        }
+        let login = CiLogin {
+            token_end_s: None,
+            subject: subject.map(|subject| format!("{subject:.MAX_SUBJECT_CHARS$}")),
+            namespace: namespace
+                .filter(|name| check_name(name).is_ok())
+                .map(str::to_owned),
+            others: Vec::from_iter(
+                others
+                    .iter()
+                    .map(|account| (account.name.clone(), credential_of(account))),
+            ),
+        };
         let who = Who::Account {
             name: first.name.clone(),
             credential: login.attach_to(credential_of(first)),

@@ -35,7 +35,6 @@ mod store;
 mod tests;
 
 pub(crate) use disk::adopt_store::adopt_store;
-pub(crate) use disk::checksums::has_digest;
 pub use disk::files::relative_path;
 pub(crate) use disk::files::{SHARD_COUNT, StoredBlob, list_shard};
 pub(crate) use disk::files::{has_blobs, has_damaged_owner, owner, set_owner};

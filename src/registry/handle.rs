@@ -181,13 +181,6 @@ impl Registry {
         *self.metadata().applied().borrow() > 0
     }
 
-    /// Returns whether this region can accept pushes, judging by local state only. An election does
-    /// not count against it, because load balancers would otherwise remove every region for its
-    /// duration.
-    pub(crate) fn takes_pushes(&self) -> bool {
-        self.check_pushes().is_ok()
-    }
-
     /// Returns whether this region is in maintenance or in a failover drill. Load balancers should
     /// then avoid it, but it still serves requests.
     pub(crate) fn is_aside(&self) -> Result<bool, Error> {

@@ -28,13 +28,6 @@ pub struct BlobBody {
     pub body: ByteStream,
 }
 
-/// The result of checking that a blob exists.
-#[derive(Clone, Debug)]
-pub struct BlobStat {
-    pub size: u64,
-    pub source: Source,
-}
-
 /// The conditions of a manifest write (RFC 9110, section 13.1). Each entry is a digest or `*`.
 #[derive(Clone, Debug, Default)]
 pub struct Precondition {

@@ -75,13 +75,6 @@ pub(crate) fn write_line(share: Share, line: &[u8]) {
     }
 }
 
-/// Waits until the buffered lines are written, or the flush times out.
-pub fn flush() {
-    if let Some(writer) = STDERR.get() {
-        writer.flush(FLUSH_TIMEOUT);
-    }
-}
-
 /// Flushes the lines logged so far, and discards all later ones.
 pub(crate) fn close() {
     if let Some(writer) = STDERR.get() {

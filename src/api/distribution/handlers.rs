@@ -377,8 +377,8 @@ pub(super) async fn get_blob(
         return Ok(response.with_header(headers::CONTENT_DIGEST, digest.to_string()));
     }
     if request.method == Method::HEAD {
-        let stat = Box::pin(repository.head_blob(digest, Budget::default())).await?;
-        return Ok(with_blob_headers(Response::new(Body::empty()), stat.size));
+        let size = Box::pin(repository.head_blob(digest, Budget::default())).await?;
+        return Ok(with_blob_headers(Response::new(Body::empty()), size));
     }
     let requested = headers::text(&request.headers, header::RANGE).and_then(parse_ranges);
     let requested = requested.filter(|_| headers::allows_range(&request.headers, digest));
@@ -386,7 +386,7 @@ pub(super) async fn get_blob(
         None => None,
         Some([range]) => Some(*range),
         Some(several) => {
-            let size = repository.stat_blob(digest).await?.size;
+            let size = repository.stat_blob(digest).await?;
             if let Some(ranges) = resolve_all(several, size)? {
                 let parts = Box::pin(multipart::byteranges_response(
                     repository, digest, ranges, size,

@@ -63,12 +63,6 @@ impl Login {
         work.await
     }
 
-    /// Contacts a provider and returns whether it supports the device flow. Fails with the reason
-    /// if it cannot sign users in.
-    pub async fn test_provider(&self, provider: &Provider) -> Result<bool, String> {
-        Ok(self.diagnose_provider(provider).await?.has_device_flow)
-    }
-
     /// Contacts a provider, and returns the reason if it cannot sign users in.
     pub(crate) async fn diagnose_provider(&self, provider: &Provider) -> Result<Diagnosis, String> {
         if let Some(directory) = Directory::for_provider(provider, &self.inner.tasks) {

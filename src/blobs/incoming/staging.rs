@@ -60,12 +60,8 @@ impl Staging {
         self.dir.join(format!("{:032x}", rand::random::<u128>()))
     }
 
-    /// Fails with `StorageFull` if writing `bytes` more would use the volume's free space reserve.
-    pub(crate) fn check_space_for(&self, bytes: u64) -> io::Result<()> {
-        durability::check_free_space_for(&self.dir, WriteKind::Blobs, bytes)
-    }
-
-    /// Like [`Self::check_space_for`], but first evicts cached data if necessary.
+    /// Evicts cached data if necessary. Fails with `StorageFull` if writing `bytes` more would still
+    /// use the volume's free space reserve.
     pub(crate) async fn make_space_for(&self, bytes: u64) -> io::Result<()> {
         self.space.ensure(&self.dir, bytes).await
     }

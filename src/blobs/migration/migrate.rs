@@ -28,7 +28,7 @@ const MAX_CONCURRENT_SHARDS: usize = 4;
 
 impl BlobStore {
     /// Starts a migration into `bucket`. New blobs are written there too from now on, and
-    /// [`Self::complete_migration`] copies the existing ones.
+    /// [`Self::advance_migration`] copies the existing ones.
     pub(crate) async fn begin_migration_to_bucket(
         &self,
         bucket: Bucket,
@@ -59,7 +59,7 @@ impl BlobStore {
         Ok(())
     }
 
-    /// Starts a migration to disk. Cache eviction stops, and [`Self::complete_migration`] downloads
+    /// Starts a migration to disk. Cache eviction stops, and [`Self::advance_migration`] downloads
     /// the blobs.
     pub(crate) async fn begin_migration_to_disk(&self) -> io::Result<()> {
         let _transition = self.location().lock_transition().await;
@@ -111,6 +111,7 @@ impl BlobStore {
 
     /// Completes the migration in progress, if there is one. A migration to disk fails while a blob
     /// is missing from the bucket.
+    #[cfg(test)]
     pub(crate) async fn complete_migration(&self) -> io::Result<()> {
         let none_missing = async {
             let missing = self.location().downloads().missing.clone();

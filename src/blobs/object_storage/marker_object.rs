@@ -13,29 +13,12 @@ use crate::blobs::disk::files::if_exists;
 use crate::blobs::object_storage::bucket::{Bucket, with_timeout};
 use crate::blobs::object_storage::connect::REQUEST_TIMEOUT;
 use crate::blobs::prefix_owner::marker::Marker;
-use crate::model::topology::NodeId;
 
 const MAX_MARKER_BYTES: u64 = 4096;
 /// After this many rejections in a row, the store is assumed not to support conditional writes.
 const MAX_REJECTED_CONDITIONS: u32 = 3;
 
 impl Bucket {
-    /// Returns the ID under which the prefix's replicas are recorded, or `None` if the prefix is
-    /// unused.
-    pub async fn owner(&self) -> io::Result<Option<String>> {
-        let Some((marker, _)) = self.read_marker().await? else {
-            return Ok(None);
-        };
-        let store = marker.store().map(|store| store.to_string());
-        Ok(Some(store.unwrap_or_else(|| marker.writer())))
-    }
-
-    /// Overwrites the ownership marker with a legacy marker for `node`, without any check.
-    pub async fn set_owner(&self, node: NodeId) -> io::Result<()> {
-        let marker = Marker::Legacy(node).encode();
-        self.put_bytes(&self.marker_key(), marker).await
-    }
-
     pub(super) fn marker_key(&self) -> ObjectPath {
         self.key_for("node".as_ref())
     }

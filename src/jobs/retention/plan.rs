@@ -77,6 +77,7 @@ pub fn exceeds_automatic_limit(deleted: usize, total: usize) -> bool {
 
 /// Returns whether the plans delete too many tags for an automatic run. Retained signatures are not
 /// counted, since they would raise the limit.
+#[cfg(test)]
 pub fn needs_confirmation(plans: &[Plan]) -> bool {
     let mut totals = Totals::default();
     plans.iter().for_each(|plan| totals.add(plan));

@@ -8,7 +8,7 @@ use std::collections::{HashMap, HashSet};
 use std::str::FromStr;
 use std::sync::Arc;
 
-use crate::model::oci::{Digest, Tag, subject_of_tag};
+use crate::model::oci::{Digest, Tag};
 use crate::model::policy::candidate::{Candidate, PullCoverage, RankClass};
 use crate::model::policy::glob::{TagPattern, matches};
 use crate::model::policy::key::Invalid;
@@ -53,6 +53,7 @@ enum Condition {
 /// The input of `Keep::evaluate_pushed`: a pushed tag, with the times at which it last moved and
 /// was last pulled, in milliseconds since the Unix epoch.
 #[derive(Clone, Debug, PartialEq, Eq)]
+#[cfg(test)]
 pub struct TagFacts {
     pub tag: Tag,
     pub digest: Digest,
@@ -235,6 +236,7 @@ impl Keep {
     }
 
     /// Like [`Keep::evaluate`], for pushed tags whose pulls are either all known or all unknown.
+    #[cfg(test)]
     pub(crate) fn evaluate_pushed(
         &self,
         tags: &[TagFacts],
@@ -244,7 +246,7 @@ impl Keep {
         let candidate = |pushed_tag: &TagFacts| Candidate {
             tag: pushed_tag.tag.clone(),
             digest: pushed_tag.digest.clone(),
-            class: match subject_of_tag(pushed_tag.tag.as_str()) {
+            class: match crate::model::oci::subject_of_tag(pushed_tag.tag.as_str()) {
                 Some(_) => RankClass::Unranked,
                 None => RankClass::Pushed,
             },

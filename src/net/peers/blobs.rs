@@ -53,6 +53,7 @@ pub(crate) struct CopyRange<'a> {
 
 impl Peers {
     /// Reads a blob from `offset` on. Returns the blob's total size and the streaming response.
+    #[cfg(test)]
     pub(crate) async fn read_blob(
         &self,
         from: NodeId,

@@ -1,12 +1,8 @@
 //! The backup manifest (`backup.json`), which describes one generation (restore point) of a backup.
 
-use std::path::Path;
-
 use serde::{Deserialize, Serialize};
 
 use crate::consensus::offline::backup::Contents;
-use crate::net::certs::write_private;
-use crate::node::backup::error::Error;
 
 /// The file name of the manifest.
 pub const MANIFEST_FILE: &str = "backup.json";
@@ -71,17 +67,6 @@ pub struct Count {
 }
 
 impl Manifest {
-    /// Reads the top-level `backup.json` of a directory.
-    pub fn load(dir: &Path) -> Result<Manifest, Error> {
-        let not_a_backup = |reason: String| Error::NotABackup {
-            path: dir.to_owned(),
-            why: reason,
-        };
-        let text = std::fs::read(dir.join(MANIFEST_FILE))
-            .map_err(|e| not_a_backup(format!("{MANIFEST_FILE}: {e}")))?;
-        Manifest::parse(&text).map_err(not_a_backup)
-    }
-
     pub(super) fn parse(text: &[u8]) -> Result<Manifest, String> {
         let manifest: Manifest =
             serde_json::from_slice(text).map_err(|e| format!("{MANIFEST_FILE}: {e}"))?;
@@ -101,11 +86,6 @@ impl Manifest {
 
     pub(super) fn encode(&self) -> Vec<u8> {
         serde_json::to_vec_pretty(self).expect("a manifest has only strings and numbers")
-    }
-
-    /// Writes the top-level `backup.json` of a directory.
-    pub fn save(&self, dir: &Path) -> Result<(), Error> {
-        Ok(write_private(&dir.join(MANIFEST_FILE), &self.encode())?)
     }
 
     pub fn new(contents: Contents, metadata: Snapshot, blobs: Count) -> Manifest {

@@ -57,7 +57,7 @@ pub fn checksum(path: &Path) -> io::Result<(String, u64)> {
 }
 
 /// Checks the snapshot at `path` against its manifest. Errors refer to the file as `display_path`.
-pub(super) fn check(path: &Path, display_path: &Path, expected: &Snapshot) -> Result<(), Error> {
+fn check(path: &Path, display_path: &Path, expected: &Snapshot) -> Result<(), Error> {
     let (sha256, bytes) = checksum(path).map_err(Error::io("read", display_path))?;
     if (&sha256, bytes) != (&expected.sha256, expected.bytes) {
         let reason = format!(

@@ -27,10 +27,15 @@ use crate::node::backup::lock::{CREATE, EXPIRY, Lock, PRUNE};
 use crate::node::backup::manifest::{MANIFEST_FILE, Manifest};
 use crate::node::backup::prune::partition;
 use crate::node::backup::store::Store;
-use crate::node::backup::verify::{Verified, verify, verify_generation};
+use crate::node::backup::verify::{Verified, verify_generation};
 use crate::node::backup::writer::{Draft, Writer};
 use crate::node::backup::{Error, Keys, Restore, restore};
 use crate::util::clock::Clock;
+
+/// Reads the top-level `backup.json` of a directory.
+fn read_manifest(dir: &Path) -> Manifest {
+    Manifest::parse(&fs::read(dir.join(MANIFEST_FILE)).unwrap()).unwrap()
+}
 
 /// Returns two empty backup locations: a directory and an in-memory bucket.
 fn stores(dir: &TempDir) -> [Store; 2] {
@@ -56,7 +61,7 @@ fn released_backup(release: &str) -> (TempDir, Store) {
 
 /// Starts a generation from a released backup, which stands in for the cluster.
 async fn draft(writer: &Writer<'_>, source: &Store) -> Result<Draft, Error> {
-    let manifest = Manifest::load(&source.path(""))?;
+    let manifest = read_manifest(&source.path(""));
     let file = writer.temp_file();
     fs::copy(source.path(&manifest.metadata.file), file.path()).unwrap();
     let mut draft = writer.draft(file).await?;
@@ -83,7 +88,7 @@ async fn back_up(store: &Store, source: &Store) -> Result<String, Error> {
 
 /// Returns the number of deleted generations, or `None` if another backup prevented pruning.
 async fn prune(store: &Store, source: &Store, keep: usize) -> Result<Option<usize>, Error> {
-    let lineage = Manifest::load(&source.path(""))?.lineage;
+    let lineage = read_manifest(&source.path("")).lineage;
     let writer = Writer::open(store).await?;
     let keep = NonZeroUsize::new(keep).unwrap();
     let pruned = writer.prune(keep, &lineage).await;
@@ -235,16 +240,16 @@ async fn a_released_backup_becomes_the_first_generation() {
         let report = verification_report(&store, Some(&first)).await;
         assert_eq!(report.good, report.named);
 
-        // The releases read the top-level files, and accept only these names.
-        assert_eq!(verify(&store.path(""), |_| {}).unwrap(), report);
+        // The top level has the files of the newest generation.
+        assert!(read_manifest(&store.path("")).blobs.blobs > 0);
         for name in store.children("").await.unwrap() {
             let is_known = [MANIFEST_FILE, "blobs.list", "blobs"].contains(&name.as_str());
             assert!(is_known || name.starts_with("metadata-") || name.ends_with("part"));
         }
         // After a downgrade, a release replaces the top-level files.
-        let mut manifest = Manifest::load(&store.path("")).unwrap();
+        let mut manifest = read_manifest(&store.path(""));
         manifest.taken_at_ms += 1;
-        manifest.save(&store.path("")).unwrap();
+        fs::write(store.path(MANIFEST_FILE), manifest.encode()).unwrap();
         let all_ids = generation_ids(&store).await;
         assert_eq!((all_ids.len(), &all_ids[1]), (3, &second));
         back_up(&store, &source).await.unwrap();
@@ -349,7 +354,7 @@ async fn nothing_is_pruned_if_a_retained_generation_is_unreadable() {
 #[test]
 fn only_complete_generations_of_the_same_lineage_displace_complete_ones() {
     let (_source, source) = released_backup("4d9796c");
-    let complete = Manifest::load(&source.path("")).unwrap();
+    let complete = read_manifest(&source.path(""));
     // A lineage is the cluster's history since its last restore or recovery. `kinds` lists the
     // generations, oldest first: Complete, Incomplete, Metadata-only or of an Other lineage.
     // `expected` lists the indexes of the retained ones, newest first.
@@ -436,5 +441,5 @@ async fn a_directory_can_be_restored_from_any_task() {
     // `boxed` requires `Send`.
     let restoring = restore(&store, &generation, params, keys, |_, _| {}).boxed();
     let (restored, _) = restoring.await.unwrap();
-    assert_eq!(restored.blobs, Manifest::load(&backup).unwrap().blobs.blobs);
+    assert_eq!(restored.blobs, read_manifest(&backup).blobs.blobs);
 }

@@ -2,14 +2,12 @@
 //! that it references. Needs no running node.
 
 use std::io;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::pin::pin;
 
 use futures_util::{StreamExt, TryStreamExt};
 use serde::Serialize;
 
-use crate::blobs::has_digest;
-use crate::consensus::offline::backup;
 use crate::consensus::offline::backup::Contents;
 use crate::model::oci::{Digest, Hasher};
 use crate::node::backup::error::Error;
@@ -82,33 +80,8 @@ impl Verified {
     }
 }
 
-/// Verifies the newest generation of a directory without a runtime, and changes nothing.
-///
-/// Fails if the snapshot is corrupt, and lists missing and corrupt blobs. Calls `progress` after
-/// each blob.
-pub fn verify(dir: &Path, mut progress: impl FnMut(&Verified)) -> Result<Verified, Error> {
-    let manifest = Manifest::load(dir)?;
-    let path = dir.join(&manifest.metadata.file);
-    snapshot::check(&path, &path, &manifest.metadata)?;
-    let has_blobs = manifest.with_blobs || dir.join(BLOBS_DIR).exists();
-    let mut report = Verified::default();
-    let read = backup::read(&path, |digest, size| {
-        let state = match has_digest(&dir.join(blob_key(digest)), digest) {
-            _ if !has_blobs => BlobState::Omitted,
-            Ok(true) => BlobState::Intact,
-            Ok(false) => BlobState::Corrupt,
-            Err(error) if error.kind() == io::ErrorKind::NotFound => BlobState::Missing,
-            Err(error) => return Err(error),
-        };
-        report.add(digest, size, state);
-        progress(&report);
-        Ok(())
-    });
-    let contents = read.map_err(|source| Error::snapshot(&path, dir, source))?;
-    report.finish(&manifest, contents, path)
-}
-
-/// Verifies a generation like [`verify`], and marks corrupt blobs for the next backup to replace.
+/// Verifies a generation, and marks corrupt blobs for the next backup to replace. Fails if the
+/// snapshot is corrupt, and lists missing and corrupt blobs. Calls `progress` after each blob.
 ///
 /// The second result is false if a mark could not be written, as in a read-only location.
 pub(crate) async fn verify_generation(

@@ -12,17 +12,6 @@ use tokio::sync::watch;
 use crate::blobs::SHARD_COUNT;
 use crate::model::fault::Fault;
 use crate::model::proto::peer::v1 as peer;
-use crate::util::tuning::Tuning;
-
-/// Returns the default grace period in milliseconds of log time. It is the same in all regions.
-pub fn grace_ms() -> u64 {
-    Tuning::default().gc_grace_ms
-}
-
-/// Returns the default time between two passes.
-pub fn pass_interval() -> Duration {
-    Tuning::default().gc_interval()
-}
 
 /// The schedule and progress of passes, and the pin on all files that follows a restart.
 pub(crate) struct Passes {

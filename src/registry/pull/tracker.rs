@@ -174,11 +174,6 @@ impl PullTracker {
         self.images.record(&image, now_ms);
     }
 
-    /// Returns when this node last served a pull from the repository, if it remembers one.
-    pub fn last_pull_ms(&self, name: &RepositoryName) -> Option<u64> {
-        self.repositories.get(name)
-    }
-
     /// Starts the journal writer and the reporters.
     ///
     /// A panic that may have lost pulls poisons the journal's lock. This node then answers no further

@@ -20,7 +20,7 @@ use crate::registry::pull::fetch::Scope;
 use crate::registry::push::late_blobs::is_over_quota;
 use crate::registry::range::{RangeSpec, resolve};
 use crate::registry::repository::handle::Repository;
-use crate::registry::types::{BlobBody, BlobStat, Source, UploadId};
+use crate::registry::types::{BlobBody, UploadId};
 use crate::registry::uploads::service::Step;
 use crate::registry::upstream::origin::Origin;
 use crate::state::View;
@@ -88,11 +88,10 @@ impl Repository {
     }
 
     /// Returns the size of a blob. On a local miss it asks the peers, and needs no leader (A19).
-    pub(crate) async fn stat_blob(&self, digest: &Digest) -> Result<BlobStat, Error> {
+    pub(crate) async fn stat_blob(&self, digest: &Digest) -> Result<u64, Error> {
         let origin = self.registry.upstream_cache().origin_of(&self.name)?;
         let size = self.size(digest, origin.as_ref()).await?;
-        let (size, source) = (size.ok_or(Error::BlobUnknown)?, Source::Local);
-        Ok(BlobStat { size, source })
+        size.ok_or(Error::BlobUnknown)
     }
 
     /// Returns the size of a blob that the repository links, or that `origin` has.
@@ -174,11 +173,7 @@ impl Repository {
 
     /// Like [`Self::stat_blob`], for a HEAD request. A caller that may push will skip the upload if
     /// the blob exists, so for such a caller a node must also promise to retain the blob (A8).
-    pub(crate) async fn head_blob(
-        &self,
-        digest: &Digest,
-        budget: Budget,
-    ) -> Result<BlobStat, Error> {
+    pub(crate) async fn head_blob(&self, digest: &Digest, budget: Budget) -> Result<u64, Error> {
         let upstream = self.registry.view().upstream_of(&self.name)?;
         // An open upstream is a pull-through cache that also accepts pushes.
         let accepts_pushes = upstream.is_none_or(|upstream| upstream.settings.open);
@@ -188,7 +183,7 @@ impl Repository {
         }
         // A blob that only the upstream has cannot be promised, so a push does not depend on the
         // upstream.
-        let (links, source) = (self.registry.links(), Source::Local);
+        let links = self.registry.links();
         let size = links
             .linked_size(&self.name, digest, Asked::Promising)
             .await?;
@@ -207,7 +202,7 @@ impl Repository {
             return Err(Error::BlobUnknown);
         }
         self.expect_in_manifest(digest)?;
-        Ok(BlobStat { size, source })
+        Ok(size)
     }
 
     /// Prepares for a manifest that references a blob whose upload the client will skip.

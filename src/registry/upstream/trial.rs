@@ -30,14 +30,6 @@ fn not_tested(reason: impl ToString) -> Verdict {
 }
 
 impl UpstreamCache {
-    /// Checks that the upstream responds and accepts the configured credentials.
-    pub async fn test_connection(&self, upstream: &Upstream) -> Result<(), String> {
-        let remote = self
-            .client_for(upstream)
-            .map_err(|error| error.to_string())?;
-        remote.test().await.map_err(|error| error.to_string())
-    }
-
     /// Tests a pull of `image`, or else of a cached image. Ignores any current backoff.
     pub async fn test_pull(
         &self,

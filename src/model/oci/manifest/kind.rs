@@ -106,12 +106,6 @@ impl Manifest {
         self.has_image_config() && !self.has_attachment_types()
     }
 
-    /// Returns whether the media types declare a signature, attestation, SBOM or report. The
-    /// content is not checked.
-    pub(crate) fn is_metadata_artifact(&self) -> bool {
-        self.has_attachment_types()
-    }
-
     pub(crate) fn has_attachment_types(&self) -> bool {
         let artifact_type = self.artifact_type.as_deref();
         let allows_generic_layers = !self.has_image_config()

@@ -3,7 +3,7 @@
 //! A tag's *history* has an entry for each time it was moved or deleted. A *legal hold* protects a
 //! manifest from deletion until a date.
 
-use std::collections::{BTreeSet, HashMap};
+use std::collections::HashMap;
 use std::io;
 
 use crate::db::decode::{decode, invalid};
@@ -86,15 +86,6 @@ impl View {
         }
         found.extend(as_deleted(last));
         Ok(found)
-    }
-
-    /// Returns the manifests with an unexpired hold of their own. Children of a held index are not
-    /// listed, although they cannot be deleted either.
-    pub(crate) fn on_hold(&self, repository: &RepositoryName) -> io::Result<BTreeSet<Digest>> {
-        let now_ms = self.log_time_ms()?;
-        let mut holds = self.holds_in(&keys::holds(repository.as_str()))?;
-        holds.retain(|hold| hold.record.until_ms > now_ms);
-        Ok(holds.into_iter().map(|hold| hold.digest).collect())
     }
 
     /// Returns the last recorded pull time of each manifest. A pull of a child also counts for its

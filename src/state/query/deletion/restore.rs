@@ -197,6 +197,7 @@ impl View {
 
     /// Returns the deleted manifests that are restored with `images`: platforms, then their
     /// indexes, then attached artifacts.
+    #[cfg(test)]
     pub(crate) fn restored_with(
         &self,
         repository: &RepositoryName,

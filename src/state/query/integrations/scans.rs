@@ -13,7 +13,7 @@ use prost::Message;
 
 use crate::db::decode::{decode, invalid};
 use crate::model::oci::{Digest, Inspection, RepositoryName};
-use crate::model::policy::{Prefix, Severity, Signers, is_under};
+use crate::model::policy::{Prefix, Severity, is_under};
 use crate::model::proto::state::v1 as pb;
 use crate::model::scanner::{REPORT_ANNOTATION, Scanner};
 use crate::state::keys;
@@ -120,34 +120,11 @@ impl View {
     }
 
     /// Returns the signers and scan results of an image, or an empty record.
+    #[cfg(test)]
     pub(crate) fn scan_record(&self, digest: &Digest) -> io::Result<pb::VerdictRecord> {
         Ok(self
             .message(&keys::scan_results(digest))?
             .unwrap_or_default())
-    }
-
-    /// Returns whether one of `signers` signed the manifest or one of its parent indexes.
-    pub(crate) fn is_signed_by(
-        &self,
-        repository: &RepositoryName,
-        digest: &Digest,
-        signers: &Signers,
-    ) -> io::Result<bool> {
-        let trusted_keys = signers.to_keys();
-        let is_signed = |digest: &Digest| {
-            let record = self.scan_record(digest)?;
-            Ok::<_, io::Error>(record.signers.iter().any(|key| trusted_keys.contains(key)))
-        };
-        if is_signed(digest)? {
-            return Ok(true);
-        }
-        let prefix = keys::indexes(repository.as_str(), digest);
-        for index in self.digest_page(&prefix, None, usize::MAX)? {
-            if is_signed(&index)? {
-                return Ok(true);
-            }
-        }
-        Ok(false)
     }
 
     /// Returns one result for each scanner that covers the repository, ordered by name.

@@ -96,13 +96,6 @@ impl View {
         self.records(keys::JOIN_TOKENS, "join token")
     }
 
-    /// Returns the IDs of the region's unused tokens.
-    pub(crate) fn unused_join_tokens(&self, region: &str) -> io::Result<Vec<String>> {
-        let mut tokens = self.join_tokens()?;
-        tokens.retain(|(_, token)| token.region == region && token.key_hash.is_empty());
-        Ok(tokens.into_iter().map(|(id, _)| id).collect())
-    }
-
     /// Returns whether a token is unused, or was used by a node that has not become a member.
     pub(crate) fn is_join_pending(&self, token: &pb::JoinTokenRecord) -> io::Result<bool> {
         let node = NodeId(token.node);

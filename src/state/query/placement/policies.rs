@@ -16,7 +16,6 @@ use crate::model::policy::{
 };
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
-use crate::state::machine::context::catch_refusal;
 use crate::state::machine::deletion::guard::{Cause, Deletion, Guarded};
 use crate::state::machine::placement::placements;
 use crate::state::machine::reads::settings;
@@ -178,23 +177,6 @@ impl View {
                 self.settings_of(ancestor)
             }
         })
-    }
-
-    /// Returns the refusal that giving `prefix` the `proposed` settings would meet, if any.
-    pub(crate) fn check_policy(
-        &self,
-        prefix: &Prefix,
-        proposed: &Settings,
-    ) -> io::Result<Option<pb::Refused>> {
-        let before = self.policy_set(prefix)?;
-        let regions = proposed
-            .regions
-            .as_ref()
-            .filter(|_| proposed.regions != before.regions);
-        let decision = self.dry_run(|apply| apply.replace_policy(prefix, regions, proposed));
-        Ok(catch_refusal(decision)?
-            .err()
-            .map(|refusal| refusal.shown()))
     }
 
     /// Returns the refusal that a change of `keys` by an administrator of `prefix` would meet.
