@@ -269,7 +269,7 @@ mod tests {
             .duration_since(std::time::UNIX_EPOCH)
             .unwrap()
             .as_secs();
-        format!("{METRIC}{{}} {seconds}\n")
+        format!("{METRIC} {seconds}\n")
     }
 
     #[tokio::test(start_paused = true)]

@@ -266,7 +266,7 @@ async fn the_apply_job_applies_the_example_over_tls_and_prunes() {
         ("ROADSTEAD_REGISTRY__KEY", key.as_str()),
     ];
     let cluster = Cluster::start_with_accounts(1, &tls).await;
-    let expiry = "roadstead_registry_certificate_expires_timestamp_seconds{}";
+    let expiry = "roadstead_registry_certificate_expires_timestamp_seconds";
     assert!(cluster.metric(0, expiry).await > 0.0);
 
     let mut create = command(&["robot", "create", "jobs", "--grant=*:admin", "-o", "json"]);
