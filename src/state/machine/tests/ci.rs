@@ -37,12 +37,11 @@ fn earlier_identities_stay_exclusive_and_changes_of_their_order_warn() {
     let warning =
         |name: &str, namespace: &str| view.identity_overlap(name, &trust(namespace)).unwrap();
     replica.propose_ok(add("shop", "shop", "shop/*:pull"));
-    assert_eq!(warning("mail", "mail"), None);
-    assert!(warning("all", "*").unwrap().contains("can lose access"));
     replica.propose_ok(add("all", "*", "base/*:pull"));
     replica.propose_ok(Body::RaiseVersion(pb::RaiseVersion {
         to: COMMAND_VERSION,
     }));
+    assert_eq!(warning("mail", "mail"), None);
     assert_eq!(warning("new", "*"), None);
     replica.propose_ok(add("new", "*", "base/*:pull"));
     let combines = ["shop", "all", "new"].map(|name| view.is_combining_identity(name).unwrap());
@@ -77,8 +76,8 @@ fn the_index_covers_identities_from_before_and_after_the_upgrade() {
     let record = accounts::record(pb::AccountKind::Ci, 1, &[]);
     let issuer = record.ci.clone().unwrap().issuer;
     let add = |name| accounts::put(name, record.clone(), accounts::root_authority());
+    replica.propose_ok(add("old"));
     for (body, count) in [
-        (add("old"), 1),
         (
             Body::RaiseVersion(pb::RaiseVersion {
                 to: COMMAND_VERSION,

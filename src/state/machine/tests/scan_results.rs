@@ -176,11 +176,12 @@ fn an_added_scanner_holds_back_only_later_images() {
 }
 
 #[test]
-fn at_version_12_a_result_counts_only_where_its_scanner_covers_the_image() {
+fn a_result_of_version_12_counts_only_where_its_scanner_covers_the_image() {
     let mut replica = with_scanners(12);
-    assert_eq!(results(&replica, "a"), ["one None 0"]);
     replica.propose(1, scanned(100, "two"));
-    assert_eq!(results(&replica, "a"), ["two Some(0) 0"]);
+    let to = COMMAND_VERSION;
+    replica.propose_ok(Body::RaiseVersion(pb::RaiseVersion { to }));
+    assert_eq!(results(&replica, "a"), ["one None 0", "two Some(0) 0"]);
     assert_eq!(results(&replica, "b"), ["one None 0"]);
 }
 

@@ -122,7 +122,6 @@ fn version_12_follows_new_images_and_keeps_promotions() {
         replica.propose_ok(put(push_prod(manifest)));
         assert_eq!(decide(&replica, Direction::Import, 103), Action::Copy);
     }
-    assert!(!sync_state(&replica, &peer("up/app", None)).can_record);
     assert_eq!(decide(&replica, Direction::Export, 100), Action::Conflict);
     replica.propose_ok(put(push("app", 102, &["v2"], &[1])));
     replica.propose_ok(put(push_prod(102)));

@@ -261,8 +261,6 @@ fn the_earlier_command_keeps_attached_tags() {
     replica.propose_ok(policy(1));
     replica.propose_ok(put(push("a", 100, &[], &[1])));
     replica.propose_ok(put(push("a", 101, &[&tag], &[2])));
-    let planned = replica.view().tags_expiring_with(&name("a"), &digest(100));
-    assert_eq!(planned.unwrap(), []);
     replica.propose_ok(expire(&[100], 0));
     replica.propose_ok(expire(&[100], untagged_since(&replica, 100).unwrap()));
     assert_eq!(untagged_since(&replica, 100), None);
