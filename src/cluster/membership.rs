@@ -11,6 +11,7 @@ use std::time::Duration;
 use crate::consensus::Metadata;
 use crate::consensus::membership::identity::record_joined_cluster;
 use crate::db::kv::Kv;
+use crate::model::conditions::codes;
 use crate::model::proto::peer::v1 as pb;
 use crate::model::proto::state::v1 as state;
 use crate::model::topology::NodeId;
@@ -123,6 +124,7 @@ pub async fn join(
 ) -> Result<(), JoinError> {
     use pb::join_response::Result as Answer;
     let identity = metadata.identity();
+    let findings = metadata.findings();
     let info = state::Node {
         region: identity.region().to_string(),
         peer: identity.peer_address().to_owned(),
@@ -140,13 +142,14 @@ pub async fn join(
     loop {
         for &address in &addresses {
             match older_release_at(peers, address).await {
-                Ok(None) | Err(PeerError::Refused(..)) => {}
+                Ok(None) | Err(PeerError::Refused(..)) => {
+                    findings.set_notice(codes::MIGRATION_WAITING, None)
+                }
                 Ok(Some(release)) => {
-                    tracing::warn!(
-                        address,
-                        release,
-                        "waiting to join, because the cluster runs a release before 0.8.0; upgrade the cluster first"
+                    let message = format!(
+                        "this node is waiting to join, because the cluster runs release {release}; upgrade the cluster first"
                     );
+                    findings.set_notice(codes::MIGRATION_WAITING, Some(message));
                     continue;
                 }
                 Err(error) => {

@@ -71,6 +71,17 @@ async fn a_node_serves_nothing_until_a_quorum_has_migrated_without_the_region_th
     wait_for_obstacle(&cluster, 0, reason).await;
     let started = Client::new(&cluster.ops(0)).get("/startupz").await.unwrap();
     assert_eq!(started.status(), StatusCode::OK);
+    eventually("the metrics report the wait", TIMEOUT, || async {
+        let problem = r#"roadstead_serving_problem{cause="upgrade"}"#;
+        (cluster.metric(0, problem).await > 0.0).then_some(())
+    })
+    .await;
+    assert_eq!(
+        cluster
+            .metric(0, r#"roadstead_serving{requests="pulls"}"#)
+            .await,
+        0.0
+    );
     let (tag, _) = tags.first_key_value().unwrap();
     let manifest = format!("/v2/{}", tag.replace(':', "/manifests/"));
     for path in [&manifest, "/v2/", "/token", "/healthz", "/api/v1/status"] {

@@ -275,7 +275,7 @@ async fn upgrade_from_an_older_release_waits_and_harms_nothing() {
     let added = cluster.add_region("r4", "voter").await;
     eventually("the added node says why it waits", TIMEOUT, || async {
         let log = std::fs::read_to_string(cluster.log_file(added)).unwrap();
-        log.contains("the cluster runs a release before 0.8.0")
+        log.contains("because the cluster runs release 0.7.0")
             .then_some(())
     })
     .await;
@@ -292,4 +292,73 @@ async fn upgrade_from_an_older_release_waits_and_harms_nothing() {
     restart(&mut cluster, &load, 0).await;
     wait_for_same_state(&cluster).await;
     stop_and_verify_load(&cluster, load).await;
+}
+
+/// Returns a cluster of 0.7.0 that has one image, and the binary of that release.
+async fn older_cluster() -> (Cluster, PathBuf, Image) {
+    let old = binary("ROADSTEAD_OLDER_BINARY");
+    let cluster = Cluster::start_with_binary(old.clone(), 3).await;
+    let image = Image::small("before");
+    let pushed = cluster.client(0).push("team/app", "before", &image).await;
+    assert_eq!(pushed.unwrap(), 201);
+    (cluster, old, image)
+}
+
+fn start_new_release(cluster: &mut Cluster, regions: &[usize]) {
+    for i in regions {
+        assert!(cluster.stop(*i).success());
+    }
+    for i in regions {
+        cluster.set_binary(*i, node_binary());
+        cluster.run(*i);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the binary of 0.7.0: just long upgrade"]
+async fn upgrade_waits_for_an_older_node_that_restarts() {
+    let (mut cluster, _, image) = older_cluster().await;
+    start_new_release(&mut cluster, &[0, 1]);
+    for i in [0, 1] {
+        wait_for_obstacle(&cluster, i, "region r3 runs 0.7.0").await;
+    }
+    assert!(cluster.stop(2).success());
+    for i in [0, 1] {
+        wait_for_obstacle(&cluster, i, "may be restarting").await;
+    }
+    cluster.set_binary(2, node_binary());
+    cluster.run(2);
+    cluster.wait_ready(TIMEOUT).await;
+    assert_migrated(&cluster.client(2), Some("the upgrade")).await;
+    let pulled = cluster.client(2).pull("team/app", "before", &image).await;
+    pulled.unwrap();
+}
+
+/// An older node that stored the entries after the raise would drop their unknown fields (A30).
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs the binary of 0.7.0: just long upgrade"]
+async fn upgrade_sends_no_new_entries_to_an_older_node_that_returns() {
+    let (mut cluster, _, image) = older_cluster().await;
+    cluster.kill(2);
+    start_new_release(&mut cluster, &[0, 1]);
+    cluster.wait_ready(TIMEOUT).await;
+    cluster.run(2);
+    eventually("status names the older node", TIMEOUT, || async {
+        let status = cluster.status(0).await?;
+        status.to_string().contains("release_too_old").then_some(())
+    })
+    .await;
+    let later = Image::small("later");
+    let pushed = cluster.client(0).push("team/app", "later", &later).await;
+    assert_eq!(pushed.unwrap(), 201);
+    let upgrade = cluster.client(2).json("/api/v1/upgrade").await.unwrap();
+    assert_eq!(upgrade["cluster_version"], 17, "{upgrade}");
+
+    start_new_release(&mut cluster, &[2]);
+    cluster.wait_ready(TIMEOUT).await;
+    wait_for_same_state(&cluster).await;
+    for (tag, image) in [("before", image), ("later", later)] {
+        let pulled = cluster.client(2).pull("team/app", tag, &image).await;
+        pulled.unwrap();
+    }
 }

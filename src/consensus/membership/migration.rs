@@ -4,16 +4,18 @@
 //! Only the state machine knows how earlier versions behave. Until the raise is applied, a node
 //! therefore takes part in Raft, but serves no client, proposes no other command and starts no job.
 //!
-//! An older node stops at the raise. The raise waits for every older node that responds, because
-//! that node still serves clients, but not for one that is down, because no region can be removed
-//! before the migration. Later versions delete more, so collection is paused first.
+//! An older node cannot follow past the raise. The raise waits for every older node that responds
+//! or is restarting, but not for one that is down, because no region can be removed before the
+//! migration. Later versions delete more, so collection is paused first.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use tokio::time::Instant;
 
 use crate::consensus::error::Error;
 use crate::consensus::leader::placement::LeaderPlacement;
@@ -30,6 +32,9 @@ use crate::util::locks::Locked;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const STATUS_TIMEOUT: Duration = Duration::from_secs(5);
+/// How long an older node that has stopped responding counts as restarting. The raise cannot be
+/// undone, so a restart of the last older node must not cause it.
+const RESTART_TIMEOUT: Duration = Duration::from_secs(300);
 
 /// What a member of the Raft group has reported about its release.
 struct Member {
@@ -42,8 +47,10 @@ struct Member {
 #[derive(PartialEq)]
 enum Support {
     Current,
-    /// The member runs this release, which would stop at the raise.
+    /// The member runs this release, which does not support the raise.
     Older(String),
+    /// The member does not respond, but recently ran an older release.
+    Restarting,
     NoResponse,
 }
 
@@ -61,13 +68,21 @@ impl From<NodeStatusResponse> for Support {
 fn obstacle(members: &[Member]) -> Option<String> {
     let older = members.iter().filter_map(|member| match &member.support {
         Support::Older(release) => Some(format!("region {} runs {release}", member.region)),
-        Support::Current | Support::NoResponse => None,
+        _ => None,
     });
     let older = Vec::from_iter(older).join(", ");
     if !older.is_empty() {
         return Some(format!(
-            "{older}, and a rolling upgrade is possible only from 0.8.0; either run 0.8.0 on every \
-             node first, including this one, or stop the older nodes and start this release on them"
+            "{older}, and a rolling upgrade is possible only from 0.8.0; either start the old \
+             release on this node again, or stop the older nodes and start this release on them"
+        ));
+    }
+    let mut all = members.iter();
+    if let Some(member) = all.find(|member| member.support == Support::Restarting) {
+        return Some(format!(
+            "region {} ran an older release a moment ago, and may be restarting; start this release \
+             there, or wait up to five minutes",
+            member.region
         ));
     }
     let voters = members.iter().filter(|member| member.is_voter);
@@ -90,6 +105,8 @@ pub(crate) struct Migration {
     /// Spares every request a read of the state. The cluster version never decreases.
     is_done: AtomicBool,
     obstacle: Mutex<Option<String>>,
+    /// When each member last responded with an older release.
+    older_seen_at: Mutex<BTreeMap<NodeId, Instant>>,
 }
 
 impl Migration {
@@ -104,6 +121,7 @@ impl Migration {
             placement,
             is_done: AtomicBool::new(false),
             obstacle: Mutex::default(),
+            older_seen_at: Mutex::default(),
         }
     }
 
@@ -231,7 +249,7 @@ impl Migration {
             } else {
                 let peers = &self.node.peers;
                 let status = peers.node_status(id, NodeStatusRequest {}, STATUS_TIMEOUT);
-                status.await.map_or(Support::NoResponse, Support::from)
+                self.with_history(id, status.await.map_or(Support::NoResponse, Support::from))
             };
             Member {
                 id,
@@ -241,6 +259,23 @@ impl Migration {
             }
         };
         join_all(Vec::from_iter(member_nodes(&metrics).into_iter().map(ask))).await
+    }
+
+    /// Records the member's response, and tells a restart from a longer outage.
+    fn with_history(&self, id: NodeId, support: Support) -> Support {
+        let mut seen_at = self.older_seen_at.locked();
+        match support {
+            Support::Older(_) => _ = seen_at.insert(id, Instant::now()),
+            Support::Current => _ = seen_at.remove(&id),
+            _ if seen_at
+                .get(&id)
+                .is_some_and(|at| at.elapsed() < RESTART_TIMEOUT) =>
+            {
+                return Support::Restarting;
+            }
+            _ => {}
+        }
+        support
     }
 
     /// Transfers leadership to an older voter, because a waiting leader would run no repair or job.
@@ -262,7 +297,7 @@ impl Migration {
 mod tests {
     use super::*;
 
-    /// Each letter is a member that is current, older or silent. Capital letters are voters.
+    /// Each letter is a member that is current, older, restarting or silent. Capital letters are voters.
     fn obstacle_of(letters: &str) -> Option<String> {
         let member = |(letter, n): (char, u64)| Member {
             id: NodeId(n),
@@ -271,6 +306,7 @@ mod tests {
             support: match letter.to_ascii_lowercase() {
                 'c' => Support::Current,
                 'o' => Support::Older("0.7.0".to_owned()),
+                'r' => Support::Restarting,
                 _ => Support::NoResponse,
             },
         };
@@ -299,6 +335,12 @@ mod tests {
             let reason = obstacle_of(members).unwrap();
             assert!(reason.starts_with("region r3 runs 0.7.0, and"), "{reason}");
         }
+    }
+
+    #[test]
+    fn a_restart_of_the_last_older_member_does_not_start_the_migration() {
+        let reason = obstacle_of("CCR").unwrap();
+        assert!(reason.starts_with("region r3 ran an older"), "{reason}");
     }
 
     #[test]

@@ -34,8 +34,10 @@ use crate::consensus::raft::types::{
 use crate::consensus::snapshot::file::SnapshotFile;
 use crate::consensus::snapshot::send::SnapshotSender;
 use crate::model::proto::peer::v1 as pb;
+use crate::model::proto::state::v1 as state;
 use crate::model::topology::{Node, NodeId};
 use crate::net::peers::{Channel, PeerError, Peers};
+use crate::state::machine::version::MIN_SERVING_VERSION;
 
 type AppendResponse = openraft::raft::AppendResult<TypeConfig>;
 type TransferResponse = openraft::raft::TransferLeaderResponse<TypeConfig>;
@@ -132,7 +134,33 @@ fn network_error(message: &str) -> RPCError<TypeConfig> {
     RPCError::Network(NetworkError::new(&AnyError::error(message)))
 }
 
+/// Returns the highest cluster version to which one of `entries` raises the cluster.
+fn raised_version(entries: &[state::Entry]) -> Option<u32> {
+    let raise = |entry: &state::Entry| match &entry.payload {
+        Some(state::entry::Payload::Command(state::Command {
+            body: Some(state::command::Body::RaiseVersion(raise)),
+            ..
+        })) => Some(raise.to),
+        _ => None,
+    };
+    entries.iter().filter_map(raise).max()
+}
+
 impl Link {
+    /// Fails unless the peer's release supports cluster version `version` (A30). An older one would
+    /// store the later entries without the fields that it does not know, and so corrupt its log.
+    async fn check_supports(&self, version: u32) -> Result<(), PeerError> {
+        let request = pb::NodeStatusRequest {};
+        let status = self.peers.node_status(self.target, request, APPEND_TIMEOUT);
+        let status = status.await?;
+        if status.command_version < version {
+            let release = status.version;
+            let reason = format!("release {release} does not support cluster version {version}");
+            return Err(PeerError::Refused(self.target, reason));
+        }
+        Ok(())
+    }
+
     /// Waits until the peer has responded since its last unanswered append. Pings count too, because
     /// the round trip of a relayed route can exceed openraft's heartbeat timeout.
     async fn wait_until_responsive(&self) -> bool {
@@ -229,6 +257,9 @@ impl RaftNetworkV2<TypeConfig> for Link {
             acknowledged: self.follower.acknowledged(),
             is_synced,
         };
+        if let Some(version) = raised_version(&message.entries) {
+            self.check_supports(version).await.map_err(rpc_error)?;
+        }
         let timeout = if is_heartbeat {
             option.hard_ttl()
         } else {
@@ -285,6 +316,9 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let unreachable = |error: &(dyn std::error::Error + 'static)| {
             StreamingError::Unreachable(Unreachable::new(&AnyError::error(error.to_string())))
         };
+        // The snapshot may include the raise.
+        let supported = self.check_supports(MIN_SERVING_VERSION).await;
+        supported.map_err(|error| unreachable(&error))?;
         let applied = applied_to_pb(
             snapshot.meta.last_log_id.as_ref(),
             &snapshot.meta.last_membership,

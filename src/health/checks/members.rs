@@ -9,6 +9,7 @@ use crate::model::proto::peer::v1::NodeStatusResponse;
 use crate::model::proto::state::v1::MaintenanceRecord;
 use crate::model::rollout::turn_revision;
 use crate::model::topology::Role;
+use crate::state::machine::version::MIN_SERVING_VERSION;
 use crate::state::query::NodeInfo;
 
 /// The fewest voters that keep a quorum when one of them fails.
@@ -64,6 +65,14 @@ impl StatusInputs {
             let message = format!("region {region} (node {id}) is shutting down");
             let condition = about_node(codes::NODE_STOPPING, node, message);
             all.push(condition.failing_if(id == self.local_id || node.role.votes()));
+        }
+        if (1..MIN_SERVING_VERSION).contains(&status.command_version) {
+            let message = format!(
+                "region {region} (node {id}) runs release {}, which is too old to receive the \
+                 changes of a migrated cluster; start the current release there",
+                status.version
+            );
+            all.push(about_node(codes::RELEASE_TOO_OLD, node, message));
         }
         if !status.test_overrides.is_empty() {
             let message = format!(

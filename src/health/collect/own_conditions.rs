@@ -33,6 +33,8 @@ impl Sources {
 
     fn poll(&self, has_stale_logins: bool, scan: Option<&Scan>) -> io::Result<Vec<(Code, String)>> {
         let (mut found, region) = (Vec::new(), self.peers.identity().region());
+        let migration = self.metadata.check_migrated().err();
+        found.extend(migration.map(|reason| (codes::MIGRATION_WAITING, reason)));
         if has_stale_logins {
             let message = format!(
                 "region {region} refuses private pulls, because it has had no contact with a \

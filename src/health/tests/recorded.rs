@@ -381,6 +381,14 @@ const FAULTS: &[(&str, Fault)] = &[
     ("test overrides are set", |it| {
         status_of(it, 3).test_overrides = vec!["ROADSTEAD_TEST__DAY".to_owned()];
     }),
+    ("a node runs an older release", |it| {
+        let status = status_of(it, 3);
+        status.command_version = 17;
+        status.version = "0.7.0".to_owned();
+    }),
+    ("a node waits for the migration", |it| {
+        report_condition(it, 1, codes::MIGRATION_WAITING, "region r3 runs 0.7.0");
+    }),
     ("a node reports on itself", |it| {
         report(it, 3, json!({}));
         for (code, message) in [

@@ -37,6 +37,20 @@ codes! {
         "Leave the nodes running, and install a fixed release.",
         "operate/halted-log.md",
     );
+    MIGRATION_WAITING = Code::failure("migration_waiting")
+    .with_cause("upgrade", No, No)
+    .described(
+        "A node serves no client, because the cluster runs a release before 0.8.0 or still has its \
+         data.",
+        "Follow the message, which says what the node is waiting for.",
+        "operate/upgrades.md#upgrade-from-an-older-release",
+    );
+    RELEASE_TOO_OLD = Code::failure("release_too_old").described(
+        "A node runs a release before 0.8.0. It prevents the migration, or receives no changes if the \
+         cluster is already migrated.",
+        "Start the current release on that node.",
+        "operate/upgrades.md#upgrade-from-an-older-release",
+    );
     NO_QUORUM = Code::failure("no_quorum").with_cause("quorum", Yes, No).described(
         "A node has no contact with a leader that has a majority of the voters. For another \
          region's learner or standby, this is only a warning.",
