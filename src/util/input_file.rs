@@ -76,6 +76,10 @@ pub(crate) fn read_line(stream: impl BufRead) -> io::Result<String> {
         .take((MAX_MIB << 20) + 1)
         .read_until(b'\n', &mut line)?;
     check(line.len() as u64, MAX_MIB)?;
+    if line.contains(&0) {
+        let reason = "it contains NUL characters; use UTF-8, or UTF-16 with a byte-order mark";
+        return Err(io::Error::new(io::ErrorKind::InvalidData, reason));
+    }
     io::read_to_string(line.as_slice())
 }
 
@@ -117,13 +121,17 @@ fn every_encoding_gives_the_same_text_and_lines() {
 }
 
 #[test]
-fn an_endless_line_and_invalid_utf8_are_errors() {
+fn an_endless_line_and_unsupported_encodings_are_errors() {
     let error = |stream: &mut dyn Read| {
         let stream = io::BufReader::new(decoded(stream, UNLIMITED_MIB));
         read_line(stream).unwrap_err().kind()
     };
     assert_eq!(error(&mut io::repeat(0)), io::ErrorKind::FileTooLarge);
-    for mut content in [&b"p\xe4ssword\n"[..], b"\xef\xbb\xbfp\xe4ssword\n"] {
+    for mut content in [
+        &b"p\xe4ssword\n"[..],
+        b"p\0w\0\n\0",
+        b"\xef\xbb\xbfp\xe4ssword\n",
+    ] {
         assert_eq!(error(&mut content), io::ErrorKind::InvalidData);
     }
 }
