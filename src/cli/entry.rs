@@ -4,7 +4,7 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::FromArgMatches;
-use clap::error::ErrorKind;
+use clap::error::{ContextKind, ContextValue, ErrorKind};
 
 use crate::cli::command::{Cli, block_on_current_thread, command_tree, run};
 use crate::cli::connection::Connection;
@@ -46,7 +46,27 @@ pub fn main() -> ExitCode {
 }
 
 fn parse(arguments: &[OsString]) -> Result<Cli, clap::Error> {
-    Cli::from_arg_matches(&command_tree().try_get_matches_from(arguments)?)
+    let matches = command_tree().try_get_matches_from(arguments);
+    Cli::from_arg_matches(&matches.map_err(|error| suggest_by_meaning(error, arguments))?)
+}
+
+/// Suggests the command that an unknown one means. By its spelling, clap would answer `user revoke`
+/// with `user remove`, which deletes the user.
+fn suggest_by_meaning(mut error: clap::Error, arguments: &[OsString]) -> clap::Error {
+    let Some(ContextValue::String(unknown)) = error.get(ContextKind::InvalidSubcommand) else {
+        return error;
+    };
+    let has_grants = |argument: &OsString| argument == "user" || argument == "group";
+    let meant = match unknown.as_str() {
+        "revoke" if arguments.iter().any(has_grants) => "ungrant",
+        "token" => "robot",
+        "key" => "access-key",
+        "bin" => "recycle-bin",
+        _ => return error,
+    };
+    let meant = ContextValue::String(meant.to_owned());
+    error.insert(ContextKind::SuggestedSubcommand, meant);
+    error
 }
 
 fn exit_code(result: Result<(), Failure>, format: Format) -> ExitCode {
@@ -118,6 +138,20 @@ fn wants_json(arguments: &[OsString]) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_unknown_command_suggests_the_one_with_its_meaning() {
+        for (line, meant) in [
+            ("roadstead user revoke ann team/*", "ungrant"),
+            ("roadstead group revoke devs team/*", "ungrant"),
+            ("roadstead robot revoke ci", "remove"),
+            ("roadstead token list", "robot"),
+        ] {
+            let arguments = Vec::from_iter(line.split(' ').map(OsString::from));
+            let error = parse(&arguments).map(drop).unwrap_err().to_string();
+            assert!(error.contains(&format!("exists: '{meant}'")), "{error}");
+        }
+    }
 
     #[test]
     fn detects_json_output_in_invalid_command_line() {
