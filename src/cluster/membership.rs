@@ -142,9 +142,7 @@ pub async fn join(
     loop {
         for &address in &addresses {
             match older_release_at(peers, address).await {
-                Ok(None) | Err(PeerError::Refused(..)) => {
-                    findings.set_notice(codes::MIGRATION_WAITING, None)
-                }
+                Ok(None) | Err(PeerError::Refused(..)) => {}
                 Ok(Some(release)) => {
                     let message = format!(
                         "this node is waiting to join, because the cluster runs release {release}; upgrade the cluster first"
@@ -157,7 +155,11 @@ pub async fn join(
                     continue;
                 }
             }
-            match peers.join(address, request.clone(), JOIN_TIMEOUT).await {
+            let response = peers.join(address, request.clone(), JOIN_TIMEOUT).await;
+            if response.is_ok() {
+                findings.set_notice(codes::MIGRATION_WAITING, None);
+            }
+            match response {
                 Ok(pb::JoinResponse {
                     result: Some(Answer::Joined(_)),
                     ..

@@ -256,6 +256,7 @@ async fn upgrade_is_rolling_if_the_previous_one_was_never_finalized() {
     let load = start_load(&cluster, "upgrading from version 17").await;
     upgrade_with_rollback(&mut cluster, &load, &old).await;
     assert_migrated(&cluster.client(0), Some("the upgrade")).await;
+    run_line(&cluster, "policy unset team unsigned", true);
     assert_serves(&cluster.client(0), &tags).await;
     stop_and_verify_load(&cluster, load).await;
 }

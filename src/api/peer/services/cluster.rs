@@ -94,6 +94,10 @@ impl Cluster for ClusterService {
     async fn join(&self, request: Request<pb::JoinRequest>) -> Reply<pb::JoinResponse> {
         use pb::join_response::Result as Answer;
         let from = caller(&request)?;
+        // An older leader would admit the node, although it cannot serve in that cluster.
+        self.metadata
+            .check_migrated()
+            .map_err(Status::unavailable)?;
         let certificate = certificate(&request);
         let join = request.into_inner();
         if let Some(certificate) = certificate.filter(|_| from.0 == join.node) {
