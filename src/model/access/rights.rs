@@ -17,7 +17,7 @@ pub struct Rights(u32);
 impl Rights {
     pub(crate) const NONE: Rights = Rights(0);
     /// Read manifests, tags and blobs.
-    pub(crate) const PULL: Rights = Rights(1);
+    pub const PULL: Rights = Rights(1);
     /// Upload blobs and manifests, and create new tags.
     pub(crate) const CREATE: Rights = Rights(2);
     /// Upload blobs and manifests, and move existing tags.
