@@ -10,6 +10,7 @@ use crate::api::types::{NodeRelease, Upgrade};
 use crate::cli::connection::Client;
 use crate::cli::output;
 use crate::cli::output::{Failure, Format};
+use crate::util::terminal::escape_line;
 
 const PATH: &str = "/api/v1/upgrade";
 
@@ -21,7 +22,7 @@ pub enum Command {
     ///
     /// After this step, nodes cannot be downgraded to the previous release.
     Finalize {
-        /// Skip the prompt that a terminal gets, and proceed even if the new version blocks pulls that work now
+        /// Skip the prompt, and accept the changes that `upgrade show` lists
         #[arg(long)]
         yes: bool,
     },
@@ -30,19 +31,21 @@ pub enum Command {
 pub async fn run(command: Command, client: Client, format: Format) -> Result<(), Failure> {
     let upgrade: Upgrade = match command {
         Command::Show => client.get(PATH).await?,
-        Command::Finalize { yes } => {
+        Command::Finalize { mut yes } => {
             if output::is_interactive()
                 && !yes
                 && let plan = client.get::<Upgrade>(PATH).await?
                 && let Some(version) = plan.can_raise_to
             {
                 let question = format!(
-                    "Raise the cluster version from {} to {version}? No node can be downgraded afterward.",
+                    "{}Raise the cluster version from {} to {version}? No node can be downgraded afterward.",
+                    list_changes(&plan),
                     plan.cluster_version
                 );
                 if !output::confirm(client.cluster(), &question, false)? {
                     return Ok(());
                 }
+                yes = !plan.changes.is_empty();
             }
             client
                 .call(Method::POST, &format!("{PATH}?yes={yes}"))
@@ -50,6 +53,12 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
         }
     };
     format.show(&upgrade, render)
+}
+
+/// Returns a line for each effect of finalizing that needs a confirmation.
+fn list_changes(upgrade: &Upgrade) -> String {
+    let line = |change: &String| format!("needs confirmation: {}\n", escape_line(change));
+    upgrade.changes.iter().map(line).collect()
 }
 
 fn render(upgrade: &Upgrade) -> String {
@@ -71,7 +80,8 @@ fn render(upgrade: &Upgrade) -> String {
     match upgrade.can_raise_to {
         Some(version) => {
             text += &format!(
-                "\nall nodes support cluster version {version}; run `roadstead upgrade finalize` to enable it\n"
+                "\n{}all nodes support cluster version {version}; run `roadstead upgrade finalize` to enable it\n",
+                list_changes(upgrade)
             )
         }
         None if upgrade.obstacles.is_empty() => text += "\nthe upgrade is finalized\n",
@@ -90,6 +100,7 @@ mod tests {
             cluster_version: 4,
             can_raise_to: Some(5),
             obstacles: Vec::new(),
+            changes: vec!["upstream corp will need a login".to_owned()],
             nodes: vec![NodeRelease {
                 region: "r1".to_owned(),
                 node: "1".to_owned(),
@@ -101,6 +112,10 @@ mod tests {
         assert!(text.starts_with("cluster version 4\n\nREGION"), "{text}");
         assert!(
             text.contains("no response") && text.contains("upgrade finalize"),
+            "{text}"
+        );
+        assert!(
+            text.contains("\nneeds confirmation: upstream corp"),
             "{text}"
         );
         upgrade.can_raise_to = None;

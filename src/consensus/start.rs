@@ -143,7 +143,12 @@ impl Metadata {
         let state = machine.handle();
         check_version(&View::new(state.current()))?;
         let snapshot_sender = Arc::new(SnapshotSender::new(snapshot_rate, metrics.clone()));
-        let network = Network::new(peers.clone(), snapshot_sender.clone(), log.clone());
+        let network = Network::new(
+            peers.clone(),
+            snapshot_sender.clone(),
+            log.clone(),
+            state.clone(),
+        );
         let offers = network.offers();
         let id = identity.node().0;
         let tree = state.current();

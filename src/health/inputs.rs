@@ -76,6 +76,8 @@ pub struct StatusInputs {
     /// A warning for each signer whose patterns would be refused today.
     pub weak_signers: Vec<String>,
     pub frozen: Vec<String>,
+    /// The conditions that follow from the replicated state alone.
+    pub stored_conditions: Vec<Condition>,
     /// The prefixes that are close to a quota, with their utilization in percent.
     pub nearly_full_quotas: Vec<(String, u64)>,
     /// The running images that an upstream should cache, but has not.

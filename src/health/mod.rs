@@ -26,6 +26,7 @@ mod rivals;
 mod round_trips;
 pub(crate) mod secrets;
 mod statuses;
+mod stored;
 #[cfg(test)]
 pub mod tests;
 mod tolerance;

@@ -204,7 +204,13 @@ async fn start_load(cluster: &Cluster, name: &str) -> Load {
 }
 
 /// Upgrades two regions from `old`, rolls them back, and then upgrades all three.
-async fn upgrade_with_rollback(cluster: &mut Cluster, load: &Load, old: &PathBuf) {
+/// `paused_by` is who must have paused collection before the upgrade is finalized.
+async fn upgrade_with_rollback(
+    cluster: &mut Cluster,
+    load: &Load,
+    old: &PathBuf,
+    paused_by: Option<&str>,
+) {
     let new = node_binary();
     let mut steps = vec![(0, &new), (1, &new), (1, old), (0, old)];
     steps.extend(REGIONS.map(|i| (i, &new)));
@@ -223,6 +229,7 @@ async fn upgrade_with_rollback(cluster: &mut Cluster, load: &Load, old: &PathBuf
         policies.check(cluster, i, &format!("v{step}")).await;
         wait_for_same_state(cluster).await;
     }
+    assert_migrated(&cluster.client(0), paused_by).await;
     let finalized = run_line(cluster, "upgrade finalize", true);
     let version = format!("cluster version {COMMAND_VERSION}");
     assert!(finalized.starts_with(&version), "{finalized}");
@@ -237,8 +244,7 @@ async fn upgrade_can_be_rolled_back_until_finalized() {
     let old = binary("ROADSTEAD_PREVIOUS_BINARY");
     let mut cluster = Cluster::start_with_binary(old.clone(), 3).await;
     let load = start_load(&cluster, "upgrading, and back").await;
-    upgrade_with_rollback(&mut cluster, &load, &old).await;
-    assert_migrated(&cluster.client(0), None).await;
+    upgrade_with_rollback(&mut cluster, &load, &old, None).await;
     stop_and_verify_load(&cluster, load).await;
 }
 
@@ -254,8 +260,7 @@ async fn upgrade_is_rolling_if_the_previous_one_was_never_finalized() {
     let upgrade = cluster.client(0).json("/api/v1/upgrade").await.unwrap();
     assert_eq!(upgrade["cluster_version"], 17);
     let load = start_load(&cluster, "upgrading from version 17").await;
-    upgrade_with_rollback(&mut cluster, &load, &old).await;
-    assert_migrated(&cluster.client(0), Some("the upgrade")).await;
+    upgrade_with_rollback(&mut cluster, &load, &old, Some("the upgrade")).await;
     run_line(&cluster, "policy unset team unsigned", true);
     assert_serves(&cluster.client(0), &tags).await;
     stop_and_verify_load(&cluster, load).await;

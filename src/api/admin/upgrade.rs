@@ -7,9 +7,14 @@ use std::io;
 
 use axum::Json;
 use axum::extract::State;
+use serde::Deserialize;
 
-use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Caller, Route, node_statuses};
+use crate::api::admin::call::{
+    Access, Api, ApiError, ApiResult, Caller, QueryParams, Route, node_statuses, parse_query,
+};
 use crate::api::types::{NodeRelease, Upgrade};
+use crate::health;
+use crate::model::conditions::{AtFinalize, Condition, codes};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::NodeId;
@@ -31,39 +36,58 @@ pub fn routes() -> Vec<Route> {
         .response::<Upgrade>()
         .query_param(
             "yes",
-            "`true` to finalize even if the new version blocks pulls that work now",
+            "`true` to accept the listed `changes`, which can stop clients or delete more",
         )
         .errors(&[409]),
     ]
 }
 
-async fn show(State(api): State<Api>, _caller: Caller) -> ApiResult<Upgrade> {
-    Ok(Json(upgrade_state(&api).await?))
+#[derive(Deserialize)]
+struct Confirmation {
+    #[serde(default)]
+    yes: bool,
+}
+
+async fn show(State(api): State<Api>, caller: Caller) -> ApiResult<Upgrade> {
+    Ok(Json(upgrade_state(&api, &caller).await?))
 }
 
 /// Raises the cluster version to the newest one that every node supports.
-async fn finalize(State(api): State<Api>, caller: Caller) -> ApiResult<Upgrade> {
+async fn finalize(
+    State(api): State<Api>,
+    caller: Caller,
+    query: QueryParams<Confirmation>,
+) -> ApiResult<Upgrade> {
+    let confirmation = parse_query(query, "pass `yes=true` or `yes=false`")?;
     // A stale or empty member list could hide a node of an earlier release.
     api.metadata.confirm(Budget::default(), |_| Ok(())).await?;
-    let state = upgrade_state(&api).await?;
+    let state = upgrade_state(&api, &caller).await?;
     let Some(to) = state.can_raise_to else {
         if state.obstacles.is_empty() {
             return Ok(Json(state));
         }
-        let hint = "upgrade, reconnect or remove the listed regions, then finalize again; check \
-            progress with `roadstead upgrade show`";
+        let hint = "upgrade, reconfigure, reconnect or remove the listed regions, then finalize \
+            again; check progress with `roadstead upgrade show`";
         let reason = state.obstacles.join("; ");
         return Err(ApiError::conflict(reason, hint));
     };
+    if !state.changes.is_empty() && !confirmation.yes {
+        let reason = format!(
+            "finalizing needs a confirmation: {}",
+            state.changes.join("; ")
+        );
+        let hint = "prepare for these changes, then run `roadstead upgrade finalize --yes`";
+        return Err(ApiError::conflict(reason, hint));
+    }
     let raise = Body::RaiseVersion(pb::RaiseVersion { to });
     let detail = format!("{} -> {to}", state.cluster_version);
     caller
         .commit("upgrade-finalize", "cluster", detail, raise)
         .await?;
-    Ok(Json(upgrade_state(&api).await?))
+    Ok(Json(upgrade_state(&api, &caller).await?))
 }
 
-async fn upgrade_state(api: &Api) -> io::Result<Upgrade> {
+async fn upgrade_state(api: &Api, caller: &Caller) -> io::Result<Upgrade> {
     let view = api.metadata.view();
     let cluster_version = view.cluster_version()?.unwrap_or(COMMAND_VERSION);
     let nodes = view.nodes()?;
@@ -80,10 +104,50 @@ async fn upgrade_state(api: &Api) -> io::Result<Upgrade> {
             reads: status.map(|status| status.command_version),
         }
     };
-    Ok(evaluate_upgrade(
-        cluster_version,
-        nodes.iter().map(describe_node).collect(),
-    ))
+    let mut upgrade = evaluate_upgrade(cluster_version, nodes.iter().map(describe_node).collect());
+    if upgrade.can_raise_to.is_some() {
+        let inputs = Box::pin(health::gather(
+            &api.health_sources(),
+            caller.is_global_admin(),
+        ))
+        .await?;
+        // The settings of a node that did not report are unknown.
+        let silent = nodes
+            .iter()
+            .filter(|node| !inputs.statuses.contains_key(&node.id));
+        let silent = silent.map(|node| format!("region {} is unreachable", node.region));
+        upgrade.obstacles.extend(silent);
+        add_conditions(
+            &mut upgrade,
+            &inputs.verdict().conditions,
+            caller.is_global_admin(),
+        );
+    }
+    Ok(upgrade)
+}
+
+/// Adds the conditions that prevent finalizing, and those that it changes.
+fn add_conditions(upgrade: &mut Upgrade, conditions: &[Condition], is_admin: bool) {
+    let messages = |treatment: AtFinalize| {
+        let kinds = codes::all().filter(move |code| code.at_finalize == treatment);
+        let matching = kinds.flat_map(|code| {
+            conditions
+                .iter()
+                .filter(|condition| code.matches(condition))
+        });
+        Vec::from_iter(matching.map(|condition| condition.message.clone()))
+    };
+    let refused = messages(AtFinalize::Refused);
+    if is_admin {
+        upgrade.obstacles.extend(refused);
+        upgrade.changes = messages(AtFinalize::Confirmed);
+    } else if !refused.is_empty() {
+        let obstacle = "an account with `*:admin` must correct a node's configuration";
+        upgrade.obstacles.push(obstacle.to_owned());
+    }
+    if !upgrade.obstacles.is_empty() {
+        upgrade.can_raise_to = None;
+    }
 }
 
 /// Determines the version that the cluster can be raised to, or the obstacles to raising it.
@@ -106,6 +170,7 @@ fn evaluate_upgrade(cluster_version: u32, nodes: Vec<NodeRelease>) -> Upgrade {
         can_raise_to: newer_version.filter(|_| obstacles.is_empty()),
         // Obstacles are irrelevant if there is no newer version.
         obstacles: newer_version.map(|_| obstacles).unwrap_or_default(),
+        changes: Vec::new(),
         nodes,
     }
 }
@@ -121,6 +186,29 @@ mod tests {
             release: "1".to_owned(),
             reads,
         }
+    }
+
+    #[test]
+    fn unsafe_settings_block_the_upgrade_or_need_a_confirmation() {
+        let conditions = [
+            codes::GC_PAUSED.of_cluster("unrelated"),
+            codes::UNSAFE_UNTIL_FINALIZED.of_cluster("upstream corp will need a login"),
+            codes::UNSAFE_CONFIGURATION.of_cluster("r1 serves plain HTTP"),
+        ];
+        let evaluate = |conditions: &[Condition], is_admin| {
+            let mut upgrade = evaluate_upgrade(18, vec![node("r1", Some(19))]);
+            add_conditions(&mut upgrade, conditions, is_admin);
+            upgrade
+        };
+        let confirmed = evaluate(&conditions[..2], true);
+        assert_eq!(confirmed.can_raise_to, Some(19));
+        assert_eq!(confirmed.changes, ["upstream corp will need a login"]);
+        let blocked = evaluate(&conditions, true);
+        assert_eq!(blocked.can_raise_to, None);
+        assert_eq!(blocked.obstacles, ["r1 serves plain HTTP"]);
+        let redacted = evaluate(&conditions, false);
+        assert_eq!((redacted.can_raise_to, redacted.changes.len()), (None, 0));
+        assert!(!redacted.obstacles[0].contains("HTTP"), "{redacted:?}");
     }
 
     #[test]

@@ -17,6 +17,9 @@ pub struct Upgrade {
     /// The version that the cluster can be raised to; null if it is already current or `obstacles` is not empty.
     pub can_raise_to: Option<u32>,
     pub obstacles: Vec<String>,
+    /// The effects of finalizing that can stop clients or delete more. Only `*:admin` sees them.
+    #[serde(default)]
+    pub changes: Vec<String>,
     pub nodes: Vec<NodeRelease>,
 }
 

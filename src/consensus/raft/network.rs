@@ -33,11 +33,12 @@ use crate::consensus::raft::types::{
 };
 use crate::consensus::snapshot::file::SnapshotFile;
 use crate::consensus::snapshot::send::SnapshotSender;
+use crate::consensus::state_machine::handle::StateHandle;
 use crate::model::proto::peer::v1 as pb;
 use crate::model::proto::state::v1 as state;
 use crate::model::topology::{Node, NodeId};
 use crate::net::peers::{Channel, PeerError, Peers};
-use crate::state::machine::version::MIN_SERVING_VERSION;
+use crate::state::query::View;
 
 type AppendResponse = openraft::raft::AppendResult<TypeConfig>;
 type TransferResponse = openraft::raft::TransferLeaderResponse<TypeConfig>;
@@ -53,17 +54,24 @@ pub struct Network {
     snapshots: Arc<SnapshotSender>,
     log: LogStore,
     offers: Arc<Offers>,
+    state: StateHandle,
     followers: BTreeMap<NodeId, FollowerState>,
 }
 
 impl Network {
-    /// `log` is this node's own log.
-    pub fn new(peers: Peers, snapshots: Arc<SnapshotSender>, log: LogStore) -> Network {
+    /// `log` and `state` are this node's own.
+    pub fn new(
+        peers: Peers,
+        snapshots: Arc<SnapshotSender>,
+        log: LogStore,
+        state: StateHandle,
+    ) -> Network {
         Network {
             peers,
             snapshots,
             offers: Arc::new(Offers::new(log.watch_synced())),
             log,
+            state,
             followers: BTreeMap::new(),
         }
     }
@@ -82,6 +90,7 @@ impl Network {
             snapshots: self.snapshots.clone(),
             log: self.log.clone(),
             offers: self.offers.clone(),
+            state: self.state.clone(),
             target,
             channel,
             follower,
@@ -95,6 +104,7 @@ pub struct Link {
     snapshots: Arc<SnapshotSender>,
     log: LogStore,
     offers: Arc<Offers>,
+    state: StateHandle,
     target: NodeId,
     channel: Channel,
     follower: FollowerState,
@@ -316,8 +326,10 @@ impl RaftNetworkV2<TypeConfig> for Link {
         let unreachable = |error: &(dyn std::error::Error + 'static)| {
             StreamingError::Unreachable(Unreachable::new(&AnyError::error(error.to_string())))
         };
-        // The snapshot may include the raise.
-        let supported = self.check_supports(MIN_SERVING_VERSION).await;
+        // The snapshot may include any raise that this node has applied.
+        let version = View::new(self.state.current()).cluster_version();
+        let version = version.map_err(|error| unreachable(&error))?;
+        let supported = self.check_supports(version.unwrap_or_default()).await;
         supported.map_err(|error| unreachable(&error))?;
         let applied = applied_to_pb(
             snapshot.meta.last_log_id.as_ref(),

@@ -24,6 +24,7 @@ impl StatusInputs {
         self.check_replication(regions, &mut all);
         self.check_expiries(&mut all);
         self.check_settings(&mut all);
+        all.extend(self.stored_conditions.iter().cloned());
         normalize(&mut all);
         all
     }

@@ -168,6 +168,7 @@ pub(super) async fn observe(
             })
             .collect(),
         frozen: view.frozen_prefixes()?,
+        stored_conditions: crate::health::stored::conditions(&view)?,
         nearly_full_quotas: view.nearly_full()?,
         unfetched_images: sources.metadata.metrics().running_images_unfetched.get() as usize,
         missing_upstreams: view.missing_upstreams(&consumers)?,

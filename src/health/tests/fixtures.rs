@@ -110,6 +110,7 @@ pub fn three_regions(reachable: &[u64]) -> StatusInputs {
         denied_reports: 0,
         weak_signers: Vec::new(),
         frozen: Vec::new(),
+        stored_conditions: Vec::new(),
         unfetched_images: 0,
         missing_upstreams: Vec::new(),
         warm_regions: Default::default(),

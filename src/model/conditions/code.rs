@@ -7,6 +7,16 @@ use crate::model::conditions::condition::{Audience, Condition, Severity};
 use crate::model::service::Availability;
 use crate::model::topology::NodeId;
 
+/// How `upgrade finalize` treats a condition.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum AtFinalize {
+    Ignored,
+    /// Finalizing changes what the condition names, so it needs a confirmation.
+    Confirmed,
+    /// The condition must be resolved first.
+    Refused,
+}
+
 /// One row of the table in `codes`. A condition starts with these values, and may be milder.
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Code {
@@ -17,6 +27,7 @@ pub(crate) struct Code {
     pub cause: Option<&'static str>,
     pub pulls: Availability,
     pub pushes: Availability,
+    pub at_finalize: AtFinalize,
     #[cfg_attr(
         not(test),
         expect(dead_code, reason = "a test generates the reference")
@@ -40,6 +51,7 @@ impl Code {
             cause: None,
             pulls: Availability::Yes,
             pushes: Availability::Yes,
+            at_finalize: AtFinalize::Ignored,
             meaning: "",
             next_step: "",
             guide: "",
@@ -63,6 +75,13 @@ impl Code {
     pub(super) const fn for_admins(self) -> Code {
         Code {
             audience: Audience::Admins,
+            ..self
+        }
+    }
+
+    pub(super) const fn at_finalize(self, at_finalize: AtFinalize) -> Code {
+        Code {
+            at_finalize,
             ..self
         }
     }

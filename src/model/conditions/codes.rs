@@ -3,7 +3,7 @@
 //! The status lists conditions in this order, most urgent first. A released code is never renamed or
 //! reused. `ROADSTEAD_BLESS=1 cargo test --lib docs_tests` updates `docs/reference/conditions.md`.
 
-use crate::model::conditions::code::Code;
+use crate::model::conditions::code::{AtFinalize, Code};
 use crate::model::service::Availability::{Degraded, No, Yes};
 
 /// Defines a constant for each code, and lists all of them in `GROUPS`.
@@ -721,6 +721,24 @@ codes! {
 }
 
 "Releases" {
+    UNSAFE_CONFIGURATION = Code::warning("unsafe_configuration")
+    .for_admins()
+    .at_finalize(AtFinalize::Refused)
+    .described(
+        "A node has an unsafe configuration that 0.8.0 accepted. The upgrade cannot be finalized \
+         until it is corrected.",
+        "Change the setting that the message names, and restart the node.",
+        "operate/upgrades.md#unsafe-settings",
+    );
+    UNSAFE_UNTIL_FINALIZED = Code::warning("unsafe_until_finalized")
+    .for_admins()
+    .at_finalize(AtFinalize::Confirmed)
+    .described(
+        "A setting keeps its unsafe meaning from 0.8.0, because the safe one could stop clients or \
+         delete more.",
+        "Prepare for the change that the message names, and run `roadstead upgrade finalize`.",
+        "operate/upgrades.md#unsafe-settings",
+    );
     COMMAND_REFUSED = Code::warning("command_refused")
     .for_admins()
     .with_cause("refused_command", Yes, Yes)

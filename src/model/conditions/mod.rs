@@ -8,6 +8,6 @@ pub(crate) mod codes;
 mod condition;
 mod order;
 
-pub(crate) use code::Code;
+pub(crate) use code::{AtFinalize, Code};
 pub(crate) use condition::{Audience, Condition, Severity, abridged};
 pub(crate) use order::normalize;

@@ -16,7 +16,7 @@ use crate::model::proto::state::v1::configuration_step::Body as Step;
 const IMPLIED_CLUSTER_VERSION: u32 = 4;
 
 /// The highest command version that this release supports.
-pub const COMMAND_VERSION: u32 = 18;
+pub const COMMAND_VERSION: u32 = 19;
 
 /// The lowest cluster version at which a node serves. A cluster below it is migrated first.
 pub const MIN_SERVING_VERSION: u32 = 18;
@@ -107,6 +107,9 @@ pub(crate) const VERSION_WITH_FROZEN_CACHED_TAGS: u32 = 17;
 pub(crate) const VERSION_WITH_ACCOUNT_COUNT: u32 = 17;
 /// Records the retention rules that nobody has confirmed since they were set.
 pub(crate) const VERSION_WITH_RULE_CONFIRMATIONS: u32 = 17;
+
+/// Enables the defaults that delete more, or can stop clients that worked with 0.8.0.
+pub(crate) const VERSION_WITH_SAFE_DEFAULTS: u32 = 19;
 
 /// Returns the cluster version, which is the highest command version that may be proposed.
 pub fn of_cluster(record: &pb::ClusterRecord) -> u32 {

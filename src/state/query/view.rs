@@ -185,6 +185,11 @@ impl View {
         Ok(self.cluster_version()? >= Some(feature))
     }
 
+    /// Returns whether the cluster is new, or its upgrade from 0.8.0 is finalized.
+    pub(crate) fn has_safe_defaults(&self) -> io::Result<bool> {
+        self.supports(version::VERSION_WITH_SAFE_DEFAULTS)
+    }
+
     /// Returns whether records from before cluster version 13 are still being migrated.
     pub(crate) fn is_migrating_provenance(&self) -> io::Result<bool> {
         Ok(self.tree.get(keys::PROVENANCE_MIGRATION)?.is_some())
