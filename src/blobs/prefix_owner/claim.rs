@@ -302,12 +302,10 @@ async fn check_marker(
     })
 }
 
-/// Watches `marker` for a full lease, and returns whether it changed.
+/// Watches `marker` for a full lease, and returns whether it changed. That includes a legacy marker,
+/// which the running owner of a new prefix has yet to replace.
 async fn is_renewed(bucket: &Bucket, marker: &Marker) -> Result<bool, OpenError> {
     const POLLS: u32 = 6;
-    if matches!(marker, Marker::Legacy(_)) {
-        return Ok(false);
-    }
     let lease = bucket.fence().lease;
     tracing::info!(
         bucket = bucket.name(),

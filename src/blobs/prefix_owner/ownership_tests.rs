@@ -296,6 +296,28 @@ async fn adoption_requires_flag_and_stopped_owner() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn adoption_watches_an_owner_that_has_not_claimed_yet() {
+    let objects = memory();
+    let mut owner = Node::start(&objects, &region(1), false).await.unwrap();
+    let claim = async {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        assert_eq!(owner.round().await, Decision::Claim);
+    };
+    let copy = region(2);
+    let (started, ()) = tokio::join!(Node::start(&objects, &copy, true), claim);
+    let error = started.err().unwrap().to_string();
+    assert!(error.contains("still running"), "{error}");
+    assert_eq!(owner.round().await, Decision::Renew);
+
+    // An owner that stopped before its first claim loses the prefix, but only after a lease.
+    let objects = memory();
+    drop(Node::start(&objects, &region(1), false).await.unwrap());
+    let began = tokio::time::Instant::now();
+    Node::start(&objects, &copy, true).await.unwrap();
+    assert!(began.elapsed() >= LEASE);
+}
+
+#[tokio::test(start_paused = true)]
 async fn rejects_standby_on_foreign_prefix() {
     for is_claimed in [true, false] {
         let objects = memory();
