@@ -77,7 +77,7 @@ export class Cluster {
   }
 
   run(region, args) {
-    const node = spawn(PROGRAM, args.map(String), { stdio: 'ignore' });
+    const node = spawn(PROGRAM, args.map(String), { stdio: 'ignore', env: { ...process.env, ROADSTEAD_SECRETS__ALLOW_UNENCRYPTED: 'true' } });
     node.ended = new Promise(ended => node.once('exit', ended));
     this.nodes[region] = node;
   }

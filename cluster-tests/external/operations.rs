@@ -10,7 +10,7 @@ use crate::harness::client::{Client, Image};
 use crate::harness::cluster::ADMIN_PASSWORD;
 use crate::harness::images::{run, run_checked};
 use crate::harness::wait::eventually;
-use crate::joining::machines::Machines;
+use crate::joining::machines::{ALLOW_UNENCRYPTED, Machines};
 use crate::production::configuration;
 
 const MACHINES: usize = 4;
@@ -60,7 +60,7 @@ struct Modifiers {
 
 impl Scenario {
     fn new() -> Scenario {
-        let machines = Machines::new(MACHINES, &[]);
+        let machines = Machines::new(MACHINES, &[]).without(ALLOW_UNENCRYPTED);
         for i in 0..MACHINES {
             let key_file = format!("{}-etc-secrets-key", machines.data_dir(i).display());
             std::fs::write(

@@ -16,7 +16,7 @@ use serde_json::Value;
 use crate::harness::daemons::{Daemon, make_certificate};
 use crate::harness::images::{busybox, run_checked, same_image};
 use crate::harness::wait::eventually;
-use crate::joining::machines::Machines;
+use crate::joining::machines::{ALLOW_PLAIN_HTTP, ALLOW_UNENCRYPTED, Machines};
 
 const GUIDE: &str = "docs/install/production-cluster.md";
 const MACHINES: usize = 3;
@@ -151,6 +151,9 @@ impl Deployment {
     fn new() -> Deployment {
         // An empty value makes the first node generate the admin password, as in the guide.
         let machines = Machines::new(MACHINES + 1, &[("ROADSTEAD_ADMIN_PASSWORD", "")]);
+        let machines = machines
+            .without(ALLOW_PLAIN_HTTP)
+            .without(ALLOW_UNENCRYPTED);
         let names: Vec<String> = (0..MACHINES)
             .chain([SHARED])
             .map(|i| format!("IP:{}", machines.ip(i)))

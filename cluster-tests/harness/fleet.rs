@@ -105,6 +105,7 @@ impl Fleet {
                 serve.env(format!("ROADSTEAD_{key}"), own);
             }
         }
+        serve.env("ROADSTEAD_SECRETS__ALLOW_UNENCRYPTED", "true");
         serve.envs(self.env[i].clone());
         if self.has_own_ca {
             let out = tempfile::tempdir_in(self.dir.path()).unwrap().keep();

@@ -12,7 +12,8 @@ use crate::cli::output::{Failure, Format, error_chain};
 use crate::net::certs::chain::Chain;
 use crate::net::certs::{Material, certified, join_secret_material};
 use crate::node::config::{
-    Config, Draft, Problem, Setting, likely_mistakes, sample, startup_problems,
+    Config, Draft, Problem, Setting, holds_state, likely_mistakes, sample, startup_problems,
+    unsafe_settings,
 };
 use crate::util::clock::wall_ms;
 use crate::util::input_file;
@@ -68,6 +69,12 @@ fn check(file: &Path, is_strict: bool, format: Format) -> Result<(), Failure> {
     if notes.is_empty() {
         notes = startup_problems(&config);
         warnings.extend(likely_mistakes(&config));
+        // A member of a cluster whose upgrade is not finalized starts with these settings.
+        let found = unsafe_settings::of_new_cluster(&config);
+        match holds_state(&config.data_dir) {
+            true => warnings.extend(found),
+            false => notes.extend(found),
+        }
     }
     notes.extend(certificate_problems(&config));
     if let (Some(file), Some(region)) = (&config.join_secret, &config.region) {
@@ -76,7 +83,7 @@ fn check(file: &Path, is_strict: bool, format: Format) -> Result<(), Failure> {
     if let Some(Err(error)) = config.admin_token.as_deref().map(read_supplied_secret) {
         notes.push(format!("cluster.admin_token_file: {error}"));
     }
-    if let Err(error) = Keyring::open(config.secrets_key_file.as_deref()) {
+    if let Err(error) = Keyring::open(config.key_file().as_deref()) {
         notes.push(format!("secrets.key_file: {error}"));
     }
     if is_strict {

@@ -84,6 +84,9 @@ pub struct Args {
     /// Disable authentication; anyone who can reach the registry has full access
     #[arg(long)]
     no_auth: bool,
+    /// Run as a node of `roadstead dev`: secrets need no key, and every local user can join the cluster
+    #[arg(long, env = "ROADSTEAD_DEV_NODE")]
+    dev: bool,
 }
 
 pub fn run(args: Args) -> Result<(), Failure> {
@@ -224,7 +227,7 @@ fn configure(
         problems.extend(draft.add_file(path, &pod_config::resolve(&content)));
     }
     problems.extend(draft.add_environment(environment));
-    let no_auth = args.no_auth;
+    let (no_auth, is_dev) = (args.no_auth, args.dev);
     problems.extend(args.apply_to(&mut draft));
     if !problems.is_empty() {
         return Err(invalid_config(&problems));
@@ -234,6 +237,8 @@ fn configure(
         .map_err(|problems| invalid_config(&problems))?;
     // `accounts` enables authentication.
     config.accounts = !no_auth;
+    config.is_dev = is_dev;
+    config.allow_unencrypted |= is_dev;
     let blockers = startup_problems(&config);
     if !blockers.is_empty() {
         return Err(Failure::refused(

@@ -15,6 +15,7 @@ use crate::consensus::error::Error;
 use crate::consensus::handle::Metadata;
 use crate::consensus::node::{LogState, member_nodes, progress};
 use crate::consensus::write::DISPLACED;
+use crate::model::conditions::codes;
 use crate::model::halt::Halt;
 use crate::model::proto::peer::v1 as peer;
 use crate::model::topology::{Node, NodeId};
@@ -217,7 +218,12 @@ impl Metadata {
         let apply_rate = self.inner.compactor.apply_rate();
         let (meta_total, meta_free) = self.volume();
         let log = self.inner.node.metrics.log.status();
+        let mut conditions = self.findings().conditions().into_iter();
+        let unsafe_configuration = conditions.find(|it| codes::UNSAFE_CONFIGURATION.matches(it));
         Ok(peer::NodeStatusResponse {
+            unsafe_configuration: unsafe_configuration
+                .map(|it| it.message)
+                .unwrap_or_default(),
             meta_total,
             meta_free,
             applied,

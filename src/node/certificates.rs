@@ -1,6 +1,7 @@
 //! Obtains a node's peer certificate, from operator-provided files or from the cluster's own CA.
 //!
-//! Peer traffic is unencrypted only on loopback addresses.
+//! Peer traffic is unencrypted only on loopback addresses, for a node without authentication, a node
+//! of `roadstead dev`, and a cluster of several nodes that 0.8.0 created that way.
 //!
 //! A certificate from the cluster CA is bound to a node ID, a cluster ID and a lineage. The lineage
 //! identifies the cluster's history, and changes with each restore or recovery. A new node enrolls
@@ -17,15 +18,17 @@ use crate::net::certs::{
 use crate::net::peers::{ClusterIdentity, Identity, Peers};
 use crate::node::config::{Config, JoinMode, JoinTokenSource};
 use crate::node::error::NodeError;
-use crate::state::View;
 use crate::util::input_file;
 use crate::util::tasks::Tasks;
 use crate::util::tuning::Tuning;
 
 /// The source of a node's peer certificate.
 pub enum Certificates {
-    /// No TLS. Used on loopback and in simulations.
+    /// No TLS.
     Plain,
+    /// Issued by the cluster CA, which a single node creates. The nodes of a cluster without one cannot
+    /// switch to TLS one at a time, so they keep using none.
+    PlainUnlessAlone(Store),
     /// Files provided by the operator.
     Configured(PeerFiles),
     /// Issued by the cluster CA and stored in the data directory.
@@ -45,6 +48,8 @@ pub struct Prepared {
     /// The reason that the certificate is expired or unusable. It is renewed with the CA in the
     /// replicated state, and this error is returned if that fails.
     renewal_reason: Option<NodeError>,
+    /// Whether the node is its cluster's only member, and so may create a missing CA.
+    is_alone: bool,
 }
 
 impl Certificates {
@@ -63,51 +68,31 @@ impl Certificates {
                     token: config.join_token.clone(),
                 }
             }
-            None => Certificates::Plain,
+            None if config.allows_plain_peers() => Certificates::Plain,
+            None => Certificates::PlainUnlessAlone(store),
         }
-    }
-
-    /// Creates the CA of a restored cluster that never had one, if its only node is set up for joins.
-    pub(super) fn create_missing_ca(
-        &self,
-        identity: &Identity,
-        view: &View,
-        tuning: &Tuning,
-    ) -> Result<(), NodeError> {
-        if let (
-            Certificates::Issued {
-                store,
-                token: Some(_),
-            },
-            Some(cluster),
-        ) = (self, identity.cluster())
-            && !store.has_certificate()
-            && view.may_be_restored().map_err(NodeError::State)?
-            && matches!(view.ca(), Ok(None))
-        {
-            store.bootstrap_ca(
-                &cluster.cluster_id,
-                &subject_names(identity, &cluster),
-                tuning.cert_lifetime,
-            )?;
-        }
-        Ok(())
     }
 
     /// Loads the node's certificate, or prepares a new node to enroll with its join token.
     ///
     /// A bootstrapping node chooses the cluster ID here, because its certificate contains the ID.
-    /// It creates the CA before it records itself as the founder.
+    /// It creates the CA before it records itself as the founder. `is_alone` is true for the only
+    /// member of an existing cluster.
     pub(super) async fn prepare(
         self,
         identity: &Identity,
         kv: &Kv,
-        join_mode: &JoinMode,
+        (join_mode, is_alone): (&JoinMode, bool),
         tasks: &Tasks,
         tuning: &Tuning,
     ) -> Result<Prepared, NodeError> {
+        let is_new = identity.cluster().is_none();
+        let is_founding = is_new && *join_mode == JoinMode::Bootstrap;
         let (store, token) = match self {
-            Certificates::Plain => return Ok(Prepared::default()),
+            Certificates::PlainUnlessAlone(store) if is_founding || is_alone => (store, None),
+            Certificates::Plain | Certificates::PlainUnlessAlone(_) => {
+                return Ok(Prepared::default());
+            }
             Certificates::Configured(files) => {
                 let tls = load_tls(&files, identity)?;
                 tls.watch(files, false, tasks);
@@ -118,9 +103,11 @@ impl Certificates {
             }
             Certificates::Issued { store, token } => (store, token),
         };
-        let is_new = identity.cluster().is_none();
-        let mut prepared = Prepared::default();
-        if is_new && *join_mode == JoinMode::Bootstrap {
+        let mut prepared = Prepared {
+            is_alone,
+            ..Prepared::default()
+        };
+        if is_founding {
             let cluster = identity::new_cluster();
             let names = subject_names(identity, &cluster);
             store.bootstrap_ca(&cluster.cluster_id, &names, tuning.cert_lifetime)?;
@@ -139,7 +126,9 @@ impl Certificates {
                 load_tls(&store.files(), identity),
                 Err(NodeError::OtherCertificate { .. })
             );
-        let was_issued = store.has_certificate() || (!is_new && store.has_key());
+        // Whether the cluster has a CA is known only after the log is replayed, so a single node
+        // without a certificate gets one as a renewal.
+        let was_issued = store.has_certificate() || (!is_new && store.has_key()) || is_alone;
         if was_issued && !is_for_other_region {
             match load_tls(&store.files(), identity) {
                 Ok(tls) => {
@@ -173,6 +162,21 @@ impl Certificates {
         prepared.store = Some(store);
         Ok(prepared)
     }
+}
+
+/// Creates the CA of a cluster of one node that has none. Returns whether it did.
+fn create_missing_ca(metadata: &Metadata, store: &Store, tls: &PeerTls) -> Result<bool, NodeError> {
+    let (identity, view) = (metadata.identity(), metadata.view());
+    let is_missing = view.ca().map_err(NodeError::State)?.is_none()
+        && view.nodes().map_err(NodeError::State)?.len() <= 1;
+    let Some(cluster) = identity.cluster().filter(|_| is_missing) else {
+        return Ok(false);
+    };
+    let names = subject_names(identity, &cluster);
+    store.bootstrap_ca(&cluster.cluster_id, &names, metadata.tuning().cert_lifetime)?;
+    tls.set(Material::load(&store.files())?);
+    tracing::info!("created the cluster CA; other nodes now need a join token or the join secret");
+    Ok(true)
 }
 
 fn subject_names(identity: &Identity, cluster: &ClusterIdentity) -> SubjectNames {
@@ -285,7 +289,9 @@ impl Prepared {
         let (Some(store), Some(tls)) = (self.store, self.tls) else {
             return Ok(());
         };
-        if let Some(error) = self.renewal_reason {
+        if let Some(error) = self.renewal_reason
+            && !(self.is_alone && create_missing_ca(metadata, &store, &tls)?)
+        {
             if let Err(reason) = enrollment::renew(metadata, &store, &tls) {
                 tracing::error!(why = %reason, "failed to renew this node's unusable certificate");
                 return Err(error);

@@ -99,6 +99,11 @@ pub enum NodeError {
     /// The key file is unusable.
     #[error(transparent)]
     Key(#[from] KeyError),
+    #[error("failed to save the generated secrets key")]
+    SaveKey(#[source] FileError),
+    /// Holds each problem with its remedies.
+    #[error("{}", .0.join("\n"))]
+    Unsafe(Vec<String>),
     #[error("failed to read this node's local state")]
     State(#[source] io::Error),
     #[error("failed to open the audit log in DATA_DIR/audit")]
@@ -113,6 +118,7 @@ impl NodeError {
         match self {
             NodeError::DataDir { .. }
             | NodeError::Audit(_)
+            | NodeError::SaveKey(_)
             | NodeError::Blobs(blobs::OpenError::Io { .. })
             | NodeError::Identity(IdentityError::Io(_)) => {
                 "check that the directory is on a working disk with free space and is owned by the \
@@ -157,6 +163,7 @@ impl NodeError {
             NodeError::Identity(_) | NodeError::Blobs(_) => {
                 "use this node's own data directory, or an empty one for a new node"
             }
+            NodeError::Unsafe(_) => "correct the configuration, and start the node again",
             NodeError::Listen(_) => {
                 "choose a free address on this machine, or stop the process that is using this one"
             }
@@ -277,6 +284,7 @@ impl NodeError {
                     IdentityError::OtherRegion { .. } | IdentityError::Removed { .. },
                 )
                 | NodeError::Outside
+                | NodeError::Unsafe(_)
                 | NodeError::ClusterExists { .. }
                 | NodeError::Certificate(_)
                 | NodeError::OtherCertificate { .. }

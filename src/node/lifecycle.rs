@@ -38,14 +38,14 @@ use crate::node::error::NodeError;
 use crate::node::listeners::{Listeners, serve_peers, serve_registry};
 use crate::node::member::{Member, MemberConfig, Parts};
 use crate::node::rollout;
+use crate::node::secrets_key::SecretsKey;
 use crate::node::{
-    backup, bootstrap_guard, declared, first_node, handover, remedy, rendezvous, rivals,
+    backup, bootstrap_guard, declared, first_node, handover, remedy, rendezvous, rivals, safety,
 };
 use crate::registry;
 use crate::registry::Registry;
 use crate::util::audit::Audit;
 use crate::util::clock::Clock;
-use crate::util::keyring::Keyring;
 use crate::util::tasks::Tasks;
 use crate::util::telemetry::Metrics;
 use crate::util::tuning::Tuning;
@@ -97,7 +97,7 @@ impl Node {
                 "the blob volume is stalled, so this node cannot start",
             ),
         ]);
-        let keyring = Keyring::open(config.secrets_key_file.as_deref())?;
+        let secrets_key = SecretsKey::open(&config)?;
         let lock = lock_data_dir(&config.data_dir)?;
         if let Err(error) = backup::delete_leftovers(&config.data_dir) {
             tracing::warn!(%error, "failed to delete the files of an interrupted recovery");
@@ -119,7 +119,7 @@ impl Node {
 
         let meta = config.data_dir.join("meta");
         let is_empty = matches!(meta.try_exists(), Ok(false));
-        let kv = open_store(&config, keyring.has_file(), &tasks).await?;
+        let kv = open_store(&config, secrets_key.is_expected(), &tasks).await?;
         let source = Some(config.peer_listen.ip()).filter(|ip| !ip.is_unspecified());
         let connector = Connector::tcp(source);
         let config = if config.listed_nodes.is_empty() {
@@ -137,7 +137,11 @@ impl Node {
             let network = (&listeners.peer, &connector);
             Box::pin(rendezvous::resolve(config, &kv, network, &health)).await?
         };
-        if let Err(error) = Box::pin(check_founder(&config, &kv, &tasks)).await {
+        let checked = match safety::check_founder(&config, &kv) {
+            Ok(()) => Box::pin(check_founder(&config, &kv, &tasks)).await,
+            refused => refused,
+        };
+        if let Err(error) = checked {
             // `backup restore` needs the data directory as it was.
             if kv.close().await.is_ok() && is_empty {
                 let _ = std::fs::remove_dir_all(meta);
@@ -165,7 +169,7 @@ impl Node {
             )?),
             None => None,
         };
-        let member = Member::start(member_config, parts, tuning, keyring).await;
+        let member = Member::start(member_config, parts, tuning, secrets_key).await;
         // If the store is corrupt, report that instead, because it tells the operator what to do.
         let member = match member.map_err(|error| kv.corruption().map_or(error, NodeError::Store)) {
             Err(error @ NodeError::Metadata(StartError::Kv(_))) if kv.was_closed_cleanly() => {
@@ -202,6 +206,7 @@ impl Node {
         let identity = member.identity();
 
         let serve = async {
+            safety::enforce(&config, &member)?;
             let audit = Audit::open(&config.data_dir.join("audit"), identity.region().as_str());
             let audit = audit.map_err(NodeError::Audit)?;
             if config.log.audit {

@@ -3,6 +3,7 @@
 //!
 //! The clock, store and network are injected, so that simulations run the same code as real nodes.
 
+use std::io;
 use std::net::IpAddr;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -23,11 +24,11 @@ use crate::net::peers::{Connector, Identity, Peers};
 use crate::node::certificates::Certificates;
 use crate::node::config::{JoinMode, Profile};
 use crate::node::error::NodeError;
+use crate::node::secrets_key::SecretsKey;
 use crate::registry::Registry;
 use crate::state::View;
 use crate::util::audit::Audit;
 use crate::util::clock::Clock;
-use crate::util::keyring::Keyring;
 use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;
 use crate::util::telemetry::Metrics;
@@ -76,12 +77,28 @@ pub struct Member {
     tasks: Tasks,
 }
 
+/// Returns whether the node is its cluster's only member, before the log after `snapshot` is replayed.
+fn is_only_member(kv: &Kv, identity: &Identity, snapshot: &View) -> io::Result<bool> {
+    let own = identity.node();
+    let mut members = Vec::from_iter(known_members::load(kv)?.nodes.into_keys());
+    // A node that was just restored or bootstrapped has not recorded the members yet.
+    if members.is_empty() {
+        members.extend(snapshot.nodes()?.iter().map(|node| node.id.0));
+    }
+    Ok(members == [own.0] || members.is_empty() && identity::is_founder(kv)?)
+}
+
+/// Returns whether the secrets are not encrypted, although no rollback to 0.8.0 is possible.
+fn awaits_encryption(snapshot: &View) -> io::Result<bool> {
+    Ok(snapshot.has_safe_defaults()? && snapshot.encryption()?.is_none())
+}
+
 impl Member {
     /// Starts a member of a simulated cluster, whose secrets are not encrypted.
     pub async fn start_simulated(config: MemberConfig, parts: Parts) -> Result<Member, NodeError> {
         let tuning = Tuning::load();
         tuning.log_overrides(false);
-        Member::start(config, parts, Arc::new(tuning), Keyring::default()).await
+        Member::start(config, parts, Arc::new(tuning), SecretsKey::default()).await
     }
 
     /// Starts the member, which may not be part of its cluster yet. A joining node waits here until
@@ -90,7 +107,7 @@ impl Member {
         config: MemberConfig,
         parts: Parts,
         tuning: Arc<Tuning>,
-        keyring: Keyring,
+        secrets_key: SecretsKey,
     ) -> Result<Member, NodeError> {
         let Parts {
             kv,
@@ -118,14 +135,19 @@ impl Member {
         };
         let identity =
             identity::load_or_create(&kv, config.region, config.role, config.peer_address).await?;
-        if let Ok(stores) = &opened {
-            certificates.create_missing_ca(
-                &identity,
-                &View::new(stores.state.tree().clone()),
-                &tuning,
-            )?;
+        let (mut is_alone, mut needs_key) = (false, config.entrance == JoinMode::Bootstrap);
+        if identity.cluster().is_some() {
+            needs_key = false;
+            if let Ok(stores) = &opened {
+                let snapshot = View::new(stores.state.tree().clone());
+                is_alone = is_only_member(&kv, &identity, &snapshot).map_err(NodeError::State)?;
+                needs_key = is_alone && awaits_encryption(&snapshot).map_err(NodeError::State)?;
+            }
         }
-        let prepared = certificates.prepare(&identity, &kv, &config.entrance, &tasks, &tuning);
+        // Before the node records itself as the founder, so that a crash cannot skip the key.
+        let keyring = secrets_key.into_keyring(needs_key)?;
+        let entrance = (&config.entrance, is_alone);
+        let prepared = certificates.prepare(&identity, &kv, entrance, &tasks, &tuning);
         let mut prepared = prepared.await?;
         let tls = prepared.tls.clone();
         let peers = Peers::new(identity.clone(), connector, source, tls.clone(), &tasks)?;

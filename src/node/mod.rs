@@ -22,6 +22,8 @@ mod rivals;
 mod rollout;
 mod rollout_urls;
 mod run;
+mod safety;
+mod secrets_key;
 mod waiting;
 
 pub(crate) use directory::lock_data_dir;

@@ -18,6 +18,10 @@ use crate::harness::cluster::{ADMIN_PASSWORD, ROADSTEAD, node_binary};
 use crate::harness::images::run_checked;
 use crate::harness::wait::{assert_running, eventually};
 
+/// The variables that let nodes run without TLS for clients, and without a secrets key.
+pub const ALLOW_PLAIN_HTTP: &str = "ROADSTEAD_REGISTRY__ALLOW_PLAIN_HTTP";
+pub const ALLOW_UNENCRYPTED: &str = "ROADSTEAD_SECRETS__ALLOW_UNENCRYPTED";
+
 /// A set of simulated machines. Machine `i` runs region `r{i+1}`.
 pub struct Machines {
     /// The name prefix of this test's namespaces and links.
@@ -28,6 +32,8 @@ pub struct Machines {
     children: BTreeMap<usize, Child>,
     dir: Option<tempfile::TempDir>,
     env: Vec<(String, String)>,
+    /// The variables that are `true` for every node and shell.
+    opt_outs: Vec<&'static str>,
     profile: &'static str,
     /// Carries peer traffic instead of the bridge, if set.
     wan: Option<Wan>,
@@ -53,6 +59,7 @@ impl Machines {
                 .iter()
                 .map(|(k, v)| ((*k).to_owned(), (*v).to_owned()))
                 .collect(),
+            opt_outs: vec![ALLOW_PLAIN_HTTP, ALLOW_UNENCRYPTED],
             profile: "local",
             wan: None,
         };
@@ -76,6 +83,12 @@ impl Machines {
             ip(&format!("-n {namespace} link set lo up"));
         }
         machines
+    }
+
+    /// Stops setting the variable `opt_out`, so that the nodes have the safe default.
+    pub fn without(mut self, opt_out: &str) -> Machines {
+        self.opt_outs.retain(|name| *name != opt_out);
+        self
     }
 
     /// Creates machines whose peer traffic has the given round-trip time.
@@ -144,6 +157,7 @@ impl Machines {
             command.args(["--user", &format!("admin:{ADMIN_PASSWORD}")]);
         }
         command.env("ROADSTEAD_ADMIN_PASSWORD", ADMIN_PASSWORD);
+        command.envs(self.opt_outs.iter().map(|name| (name, "true")));
         command.envs(self.env.iter().map(|(k, v)| (k, v)));
         command
     }
@@ -156,6 +170,7 @@ impl Machines {
         command.args(["netns", "exec", &self.namespace(i), "bash", "-ec", line]);
         command.env("PATH", format!("{}:{path}", binaries.display()));
         command.env("HOME", self.dir().join("home"));
+        command.envs(self.opt_outs.iter().map(|name| (name, "true")));
         command.env("ROADSTEAD_ADMIN_PASSWORD", ADMIN_PASSWORD);
         command
     }
@@ -261,6 +276,7 @@ impl Machines {
         let line = text.lines().last().expect("a command");
         let mut args: Vec<String> = line.split(' ').map(str::to_owned).collect();
         assert_eq!(args.remove(0), "roadstead", "{text}");
+        args.insert(1, "--registry-listen=0.0.0.0:5000".to_owned());
         args
     }
 

@@ -26,6 +26,10 @@ use super::timing;
 /// The password of `admin` in clusters that have authentication enabled.
 pub const ADMIN_PASSWORD: &str = "the-first-password";
 
+/// Nodes run like those of `roadstead dev`, with plain peers and without a secrets key, unless this is
+/// in their environment. Earlier releases ignore the variable.
+pub const PRODUCTION: (&str, &str) = ("ROADSTEAD_DEV_NODE", "false");
+
 /// The binary under test.
 pub const ROADSTEAD: &str = env!("CARGO_BIN_EXE_roadstead");
 
@@ -50,6 +54,8 @@ pub struct Cluster {
 struct Region {
     name: String,
     registry: SocketAddr,
+    /// Whether the registry listens on every address, with the port of `registry`.
+    is_exposed: bool,
     peer: SocketAddr,
     advertise: SocketAddr,
     ops: SocketAddr,
@@ -78,6 +84,7 @@ async fn new_region(
     Region {
         name,
         registry: free_port(Ipv4Addr::LOCALHOST),
+        is_exposed: false,
         peer,
         advertise: if use_proxies {
             links.proxy_to(peer).await
@@ -423,6 +430,16 @@ impl Cluster {
         self
     }
 
+    /// Makes the nodes that start from now on require authentication.
+    pub fn enable_accounts(&mut self) {
+        self.has_accounts = true;
+    }
+
+    /// Makes the registry of region `i` listen on every address, from its next start on.
+    pub fn expose_registry(&mut self, i: usize) {
+        self.nodes[i].is_exposed = true;
+    }
+
     /// Makes the nodes that start from now on obey file permissions, although they run as root.
     pub fn enforce_permissions(&mut self) {
         self.enforces_permissions = true;
@@ -437,14 +454,19 @@ impl Cluster {
             command.arg("--bounding-set=-dac_override,-dac_read_search");
             command.arg(&node.binary);
         }
+        let mut registry = node.registry;
+        if node.is_exposed {
+            registry.set_ip(Ipv4Addr::UNSPECIFIED.into());
+        }
         command
             .args(["serve", "--region", &node.name])
             .arg("--data-dir")
             .arg(self.data_dir(i))
-            .args(["--registry-listen", &node.registry.to_string()])
+            .args(["--registry-listen", &registry.to_string()])
             .args(["--peer-listen", &node.peer.to_string()])
             .args(["--peer-advertise", &node.advertise.to_string()])
             .args(["--ops-listen", &node.ops.to_string()])
+            .env(PRODUCTION.0, "true")
             .env("ROADSTEAD_RAFT__PROFILE", "local")
             .env("ROADSTEAD_TEST__BUCKET_LEASE", "3000")
             .envs(self.env.iter().chain(&node.env).map(|(k, v)| (k, v)));

@@ -241,7 +241,8 @@ fn render(created: &CreateReport, store: &Store, args: &Args) -> String {
     text += &render_digests("missing", &manifest.missing);
     text += &match &manifest.secrets_key {
         Some(key) => format!(
-            "the backup's secrets are encrypted with key {key}: keep that key, apart from the backup\n"
+            "the backup's secrets are encrypted with key {key}: keep that key, apart from the backup\n\
+             a restore needs the node's secrets.key_file, or else the file secrets-key in its data directory\n"
         ),
         None => "the backup contains cluster secrets: protect it like a private key\n".to_owned(),
     };

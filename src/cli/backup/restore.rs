@@ -12,10 +12,13 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::blobs::Backend;
 use crate::cli::backup::location::Location;
-use crate::cli::backup::report::{failure, location_failure, render_digests, render_images};
+use crate::cli::backup::report::{
+    failure, location_failure, render_digests, render_images, render_precautions,
+};
 use crate::cli::output::{Failure, Format, Progress, error_chain};
 use crate::cli::{config, output};
 use crate::model::topology::RegionName;
+use crate::net::certs::{FileError, write_private};
 use crate::node;
 use crate::node::backup;
 use crate::node::backup::{Keys, Restored};
@@ -54,6 +57,9 @@ struct Report {
     /// The ID of the key that the restored node needs.
     #[serde(skip_serializing_if = "Option::is_none")]
     secrets_key: Option<String>,
+    /// Where the key file was copied for the restored node.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    key_copy: Option<PathBuf>,
     /// With `--without-key`, the credentials that must be entered again.
     #[serde(skip_serializing_if = "Option::is_none")]
     lost_credentials: Option<Vec<String>>,
@@ -66,7 +72,7 @@ pub async fn run(
     mut data_dir: Option<PathBuf>,
     format: Format,
 ) -> Result<(), Failure> {
-    let mut blob_dir = None;
+    let (mut blob_dir, mut key_copy) = (None, None);
     if let Some(path) = &args.config {
         let config = config::read(path)?;
         if !config.role.stores_blobs() {
@@ -74,6 +80,11 @@ pub async fn run(
                 format!("a {} stores no blobs", config.role),
                 "restore on the server of a voter",
             ));
+        }
+        // A node without a configured key file looks for the key in its data directory.
+        let is_for_own_dir = data_dir.as_ref().is_none_or(|dir| *dir == config.data_dir);
+        if config.secrets_key_file.is_none() && is_for_own_dir {
+            key_copy = Some(config.default_key_file());
         }
         let listen = Some(config.peer_listen)
             .filter(|it| !it.ip().is_unspecified())
@@ -124,6 +135,7 @@ pub async fn run(
         _ => Keys::Lost,
     };
     let is_key_lost = matches!(keys, Keys::Lost);
+    let key_copy = key_copy.filter(|_| !is_key_lost && generation.secrets_key().is_some());
     let mut progress = Progress::new("backup restore");
     let options = backup::Restore {
         data_dir: &data_dir,
@@ -137,13 +149,22 @@ pub async fn run(
         if let Some(dir) = &blob_dir {
             backup::use_blob_dir(&data_dir, dir)?;
         }
-        restored.await
+        let restored = restored.await?;
+        if let Some((from, to)) = args.key_file.as_ref().zip(key_copy.as_ref()) {
+            let key = std::fs::read(from).map_err(|source| FileError::Read {
+                path: from.clone(),
+                source,
+            })?;
+            write_private(to, &key)?;
+        }
+        Ok(restored)
     })
     .await;
     progress.finish();
     let (restored, lost) = restored?;
     let report = Report {
         restored,
+        key_copy,
         secrets_key: generation.secrets_key().cloned().filter(|_| !is_key_lost),
         lost_credentials: is_key_lost.then_some(lost),
         with_blobs: generation
@@ -230,7 +251,9 @@ fn render(report: &Report, data_dir: &str) -> String {
         text += "the blobs are on local disk; to use a bucket, set `blobs.store` to a new, empty prefix, and the node uploads them after it starts\n";
     }
     text += "warning: the backup knows of no later revocation, so secrets, passwords and grants that were revoked since are valid again, including the one in cluster.admin_token_file; revoke them again, and repeat any later `roadstead image block`\n";
-    if let Some(key) = &report.secrets_key {
+    if let Some(path) = &report.key_copy {
+        text += &format!("the key file was copied to {}\n", path.display());
+    } else if let Some(key) = &report.secrets_key {
         text += &format!("set secrets.key_file on every node to a file with key {key}\n");
     }
     if let Some(lost) = &report.lost_credentials {
@@ -243,7 +266,8 @@ fn render(report: &Report, data_dir: &str) -> String {
         text += "the cluster is no longer encrypted; run `roadstead secrets encrypt` with a new key before you enter credentials\n";
     }
     text + &format!(
-        "next: start the node of {}, then start the other regions with empty data directories; without cluster.regions, run `roadstead region add` for each\ngarbage collection is paused until you run `roadstead gc resume`\nwebhooks, and replication rules other than overwriting exports, run as soon as the node starts\n",
-        restored.region
+        "next: start the node of {}, then start the other regions with empty data directories; without cluster.regions, run `roadstead region add` for each\n{}",
+        restored.region,
+        render_precautions(&restored.precautions)
     )
 }

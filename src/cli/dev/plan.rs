@@ -105,6 +105,7 @@ impl Region {
         let mut command = vec![
             executable.display().to_string(),
             "serve".to_owned(),
+            "--dev".to_owned(),
             format!("--region={name}"),
             format!("--data-dir={}", data_dir.display()),
             format!("--registry-listen=127.0.0.1:{registry_port}"),

@@ -258,16 +258,11 @@ pub(super) fn serve_command(
         "--raft-profile",
         &invitation.raft_profile,
     ];
-    if invitation.role.serves_registry() {
+    // Without TLS, the registry keeps its default address on loopback.
+    if invitation.role.serves_registry() && invitation.registry_tls {
         command.extend(["--registry-listen", "0.0.0.0:5000"]);
-        if invitation.registry_tls {
-            command.extend([
-                "--registry-cert",
-                CERT_PLACEHOLDER,
-                "--registry-key",
-                KEY_PLACEHOLDER,
-            ]);
-        }
+        command.extend(["--registry-cert", CERT_PLACEHOLDER]);
+        command.extend(["--registry-key", KEY_PLACEHOLDER]);
     }
     command.extend(["--peer-listen", &peer_listen, "--peer-advertise", advertise]);
     for address in &invitation.join {
@@ -318,6 +313,10 @@ fn render(added: &Added<'_>, hours: u64, dry_run: bool) -> String {
         Some(command) => {
             text += "\nThe command below runs in the foreground. To run the node as a service, with `external_urls`, `trusted_proxies` \
                      and an ops address, follow \"Add a region\" in docs/operate/regions.md.\n";
+            if role.serves_registry() && !invitation.registry_tls {
+                text += "The command serves clients only on 127.0.0.1. To serve other machines, add `--registry-listen` and set up TLS, \
+                         as described in docs/install/tls.md.\n";
+            }
             text += &match role {
                 Role::Standby => format!(
                     "\nThe join token below is valid for {hours} h and admits any number of nodes to {region}. Keep it secret. \
@@ -383,7 +382,7 @@ mod tests {
         assert_eq!(
             with_ip.join(" "),
             "roadstead serve --data-dir /d --region r2 --role voter --raft-profile global \
-             --registry-listen 0.0.0.0:5000 --peer-listen 0.0.0.0:5010 --peer-advertise \
+             --peer-listen 0.0.0.0:5010 --peer-advertise \
              192.0.2.2:5010 --join 192.0.2.1:5010 --join-token rsj_t"
         );
         for (advertise, listen) in [
@@ -415,7 +414,9 @@ mod tests {
         let command = serve_command(&with_tls, "/d", "r2.example:7")
             .unwrap()
             .join(" ");
-        assert!(command.contains("--registry-cert CERTIFICATE.pem --registry-key KEY.pem"));
+        assert!(command.contains(
+            "--registry-listen 0.0.0.0:5000 --registry-cert CERTIFICATE.pem --registry-key KEY.pem"
+        ));
         let witness = JoinInvitation {
             role: Role::Witness,
             ..with_tls

@@ -145,7 +145,7 @@ impl Admission {
             };
             let before = permission()?;
             self.check_reachable(id, &node.peer).await?;
-            self.check_secrets_key(id, &node.peer).await?;
+            self.check_configuration(id, &node.peer).await?;
             // The caller was authorized before that wait, and is checked again when it retries.
             if permission()? != before {
                 return Err(JoinError::failed(
@@ -211,27 +211,28 @@ impl Admission {
         )))
     }
 
-    /// Refuses a node that could not decrypt the secrets.
-    async fn check_secrets_key(&self, id: NodeId, address: &str) -> Result<(), JoinError> {
-        let Some(pb_state::EncryptionRecord { key_id, .. }) = self.node.view().encryption()? else {
-            return Ok(());
-        };
-        let status = self
-            .node
-            .peers
-            .status_at(id, address, REACHABILITY_TIMEOUT)
-            .await;
-        if status
-            .map_err(JoinError::failed)?
-            .secrets_keys
-            .contains(&key_id)
-        {
+    /// Refuses a node that could not decrypt the secrets, or whose configuration is unsafe.
+    async fn check_configuration(&self, id: NodeId, address: &str) -> Result<(), JoinError> {
+        let encryption = self.node.view().encryption()?;
+        let has_safe_defaults = self.node.view().has_safe_defaults()?;
+        if encryption.is_none() && !has_safe_defaults {
             return Ok(());
         }
-        Err(refused(format!(
-            "the cluster's secrets are encrypted with key {key_id}, which the joining node lacks; \
-             {MISSING_KEY_REMEDY}, and start the node again"
-        )))
+        let peers = &self.node.peers;
+        let status = peers.status_at(id, address, REACHABILITY_TIMEOUT).await;
+        let status = status.map_err(JoinError::failed)?;
+        if let Some(pb_state::EncryptionRecord { key_id, .. }) = encryption
+            && !status.secrets_keys.contains(&key_id)
+        {
+            return Err(refused(format!(
+                "the cluster's secrets are encrypted with key {key_id}, which the joining node \
+                 lacks; {MISSING_KEY_REMEDY}, and start the node again"
+            )));
+        }
+        if has_safe_defaults && !status.unsafe_configuration.is_empty() {
+            return Err(refused(status.unsafe_configuration));
+        }
+        Ok(())
     }
 
     /// Runs `step` in its own task, so that it completes even if the caller is dropped.

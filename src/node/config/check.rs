@@ -185,6 +185,7 @@ impl Draft {
             endpoint: self.store_endpoint,
             ca: self.store_ca,
             redirects: self.store_redirect.unwrap_or(false),
+            is_geo_replicated: self.store_geo_replicated.unwrap_or(false),
         };
         let store = self.store.map(|store| match store {
             Backend::Bucket(bucket) => Backend::Bucket(Address {
@@ -215,6 +216,7 @@ impl Draft {
             registry_listen: self.registry_listen.unwrap_or(loopback(5000)),
             external_urls: self.external_urls.unwrap_or_default(),
             registry_tls,
+            allow_plain_http: self.allow_plain_http.unwrap_or(false),
             trusted_proxies: self.trusted_proxies.unwrap_or_default(),
             auth_max_stale: self.auth_max_stale,
             connections_per_address: self.connections_per_address,
@@ -234,6 +236,7 @@ impl Draft {
             join_secret: self.join_secret,
             admin_token: self.admin_token,
             secrets_key_file: self.secrets_key_file,
+            allow_unencrypted: self.allow_unencrypted.unwrap_or(false),
             usage_metrics: self.usage_metrics.unwrap_or(false),
             ops_listen: self.ops_listen.unwrap_or(loopback(5020)),
             profile: self.profile.unwrap_or(Profile::Continental),
@@ -252,13 +255,14 @@ impl Draft {
                 .then(|| self.drills_max.unwrap_or(DEFAULT_MAX_DRILL_DURATION)),
             // Authentication is enabled. No configuration key disables it.
             accounts: true,
+            is_dev: false,
             adopt_blobs: self.adopt_blobs.unwrap_or(false),
             // The time allowed for in-flight requests during shutdown.
             finish: self.finish.unwrap_or(DEFAULT_DRAIN_TIMEOUT),
             log: Log {
                 level: self.log_level.unwrap_or_else(|| "info".to_owned()),
                 json: self.log_json.unwrap_or(false),
-                audit: self.log_audit.unwrap_or(false),
+                audit: self.log_audit.unwrap_or(true),
             },
             traces: self.traces,
         })

@@ -29,6 +29,7 @@ pub struct Draft {
     pub join_secret: Option<PathBuf>,
     pub admin_token: Option<PathBuf>,
     pub secrets_key_file: Option<PathBuf>,
+    pub allow_unencrypted: Option<bool>,
     pub force_new_cluster: Option<bool>,
     /// Whether to reuse the blobs that a removed node left behind.
     pub adopt_blobs: Option<bool>,
@@ -38,6 +39,7 @@ pub struct Draft {
     pub external_urls: Option<Vec<String>>,
     pub registry_cert: Option<PathBuf>,
     pub registry_key: Option<PathBuf>,
+    pub allow_plain_http: Option<bool>,
     pub trusted_proxies: Option<Networks>,
     pub auth_max_stale: Option<Duration>,
     pub connections_per_address: Option<usize>,
@@ -70,6 +72,7 @@ pub struct Draft {
     pub store_endpoint: Option<Url>,
     pub store_ca: Option<PathBuf>,
     pub store_redirect: Option<bool>,
+    pub store_geo_replicated: Option<bool>,
     /// Whether failover drills may take this region offline, for at most `drills_max`.
     pub drills_enabled: Option<bool>,
     pub drills_max: Option<Duration>,

@@ -219,10 +219,18 @@ pub(super) const KEYS: &[Key] = &[
     ),
     key(
         "registry",
+        "allow_plain_http",
+        default("false"),
+        "Serve other machines without TLS, which exposes passwords to the network. Otherwise, a \
+         listen address beyond loopback requires registry.cert or an https:// entry in external_urls.",
+        |d, v| put(&mut d.allow_plain_http, boolean(v)),
+    ),
+    key(
+        "registry",
         "trusted_proxies",
         example("[\"10.0.0.0/8\"]"),
-        "Networks of trusted proxies. The X-Forwarded-For, X-Forwarded-Host and X-Forwarded-Proto \
-         headers are accepted only from these networks.",
+        "Networks of trusted proxies. The X-Forwarded-For and X-Forwarded-Host headers are \
+         accepted only from these networks. Requests through other proxies match no network rule.",
         |d, v| put(&mut d.trusted_proxies, list(v).and_then(Networks::parse)),
     ),
     key(
@@ -349,6 +357,14 @@ pub(super) const KEYS: &[Key] = &[
         |d, v| put(&mut d.store_redirect, boolean(v)),
     ),
     key(
+        "blobs",
+        "geo_replicated",
+        default("false"),
+        "Declare that the bucket survives the loss of a site. This region then counts as a replica \
+         of its own, even if other regions use the same bucket or storage account.",
+        |d, v| put(&mut d.store_geo_replicated, boolean(v)),
+    ),
+    key(
         "replication",
         "delta",
         default("\"auto\""),
@@ -391,9 +407,18 @@ pub(super) const KEYS: &[Key] = &[
         "key_file",
         example("\"/etc/roadstead/secrets-key\""),
         "File with the keys that encrypt stored secrets, one per line, each from `openssl rand \
-         -base64 32`. Use the same keys on all nodes. The file is reloaded when it changes. A new \
-         cluster is encrypted from the start; otherwise, run `roadstead secrets encrypt`.",
+         -base64 32`. Use the same keys on all nodes. The file is reloaded when it changes. If \
+         unset, a single node generates the file secrets-key in its data directory. Restoring a \
+         backup needs the key.",
         |d, v| put(&mut d.secrets_key_file, path(v)),
+    ),
+    key(
+        "secrets",
+        "allow_unencrypted",
+        default("false"),
+        "Run without a key. Anyone who can read a backup or a metadata volume then gets the signing \
+         keys and all stored credentials. Does not decrypt an encrypted cluster.",
+        |d, v| put(&mut d.allow_unencrypted, boolean(v)),
     ),
     key(
         "meta",
@@ -419,7 +444,7 @@ pub(super) const KEYS: &[Key] = &[
     key(
         "log",
         "audit",
-        default("false"),
+        default("true"),
         "Also write each audit entry to the log, as a line of JSON, so that a log collector keeps \
          it when this node is lost. Everyone who can read the log can then read these entries.",
         |d, v| put(&mut d.log_audit, boolean(v)),

@@ -16,13 +16,14 @@ mod reference;
 mod sources;
 #[cfg(test)]
 mod tests;
+pub(crate) mod unsafe_settings;
 mod values;
 
 pub(crate) use draft::{Draft, Problem};
 pub(crate) use effective::Setting;
 pub(crate) use mistakes::likely_mistakes;
 pub use node::JoinMode;
-pub(crate) use node::{Config, JoinTokenSource, ListedNode, startup_problems};
+pub(crate) use node::{Config, JoinTokenSource, ListedNode, holds_state, startup_problems};
 pub(crate) use reference::sample;
 pub(crate) use values::{local_path, peer_address};
 

@@ -32,13 +32,18 @@ pub struct Config {
     pub join_secret: Option<PathBuf>,
     /// The file with the installer's token.
     pub admin_token: Option<PathBuf>,
+    /// The configured key file. The node uses [`Config::key_file`].
     pub secrets_key_file: Option<PathBuf>,
+    /// Whether the operator accepts that the stored secrets are not encrypted.
+    pub allow_unencrypted: bool,
     /// Bootstrap a cluster even if another may exist.
     pub force_new_cluster: bool,
     pub registry_listen: SocketAddr,
     pub external_urls: Vec<String>,
     /// `None` serves the registry over plain HTTP.
     pub registry_tls: Option<CertFiles>,
+    /// Whether the operator accepts that passwords cross the network without TLS.
+    pub allow_plain_http: bool,
     /// The proxies whose `X-Forwarded-*` headers are trusted.
     pub trusted_proxies: Networks,
     /// How long a partitioned node accepts logins based on stale account data. `None` is unlimited.
@@ -52,7 +57,7 @@ pub struct Config {
     pub peer_listen: SocketAddr,
     /// `None` advertises the address that the peer listener is bound to.
     pub peer_advertise: Option<String>,
-    /// `None` uses certificates issued by the cluster, or no TLS on loopback.
+    /// `None` uses certificates issued by the cluster, unless [`Config::allows_plain_peers`].
     pub peer_tls: Option<PeerFiles>,
     pub join_token: Option<JoinTokenSource>,
     /// The listen address for health checks and metrics.
@@ -87,6 +92,8 @@ pub struct Config {
     pub traces: Option<String>,
     /// Whether authentication is enabled. If not, every client has full access.
     pub accounts: bool,
+    /// Whether the node belongs to a `roadstead dev` cluster.
+    pub is_dev: bool,
     /// Whether to reuse the blobs that a removed node left behind.
     pub adopt_blobs: bool,
     /// The time allowed for in-flight requests during shutdown.
@@ -143,7 +150,23 @@ impl Config {
         ClientNames::new(&self.external_urls, !self.trusted_proxies.is_empty())
     }
 
-    /// Returns whether peers authenticate with certificates, from either a built-in or external CA.
+    /// Returns where a node without `secrets.key_file` keeps its key.
+    pub fn default_key_file(&self) -> PathBuf {
+        self.data_dir.join("secrets-key")
+    }
+
+    /// Returns the configured key file, or else the one in the data directory if it exists.
+    pub fn key_file(&self) -> Option<PathBuf> {
+        let default = || Some(self.default_key_file()).filter(|it| it.symlink_metadata().is_ok());
+        self.secrets_key_file.clone().or_else(default)
+    }
+
+    /// Returns whether a peer listener on loopback may go without TLS, which admits every local user.
+    pub fn allows_plain_peers(&self) -> bool {
+        self.is_dev || !self.accounts
+    }
+
+    /// Returns whether the node is set up for peers that have certificates.
     pub fn has_certificates(&self) -> bool {
         self.is_peer_listener_exposed() || self.peer_tls.is_some() || self.join_token.is_some()
     }
@@ -173,8 +196,7 @@ pub fn startup_problems(config: &Config) -> Vec<String> {
         problems.push(format!(
             "other machines can reach the peer listener at {}, but this node has no certificate; \
              join with a `--join-token` from `roadstead region add`, or set peer.ca, peer.cert and \
-             peer.key to files from `roadstead certs issue`; certificates are optional only on \
-             loopback addresses",
+             peer.key to files from `roadstead certs issue`",
             config
                 .peer_advertise
                 .clone()

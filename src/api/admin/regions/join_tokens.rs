@@ -88,8 +88,8 @@ async fn create(
     invitation.is_role_open = chosen.is_none();
     if let Some(encryption) = api.metadata.view().encryption()? {
         invitation.tolerance.warnings.push(format!(
-            "the new node needs key {}: copy the key file, and set secrets.key_file or \
-             ROADSTEAD_SECRETS__KEY_FILE",
+            "the new node needs key {}: copy a member's key file (by default, secrets-key in its \
+             data directory), and set secrets.key_file or ROADSTEAD_SECRETS__KEY_FILE",
             encryption.key_id
         ));
     }
@@ -274,8 +274,8 @@ fn own_certificate_steps(region: &RegionName) -> String {
     format!(
         "the new node needs its own certificate and `cluster.join`: issue a certificate with \
          `roadstead certs issue --ca DIR --region {region} --out DIR`, then start the node \
-         with `peer.ca`, `peer.cert`, `peer.key` and `cluster.join` (`--join HOST:PORT`); a \
-         cluster that runs on one machine over loopback needs no certificates"
+         with `peer.ca`, `peer.cert`, `peer.key` and `cluster.join` (`--join HOST:PORT`); \
+         nodes on loopback with `--dev` or `--no-auth` need no certificates"
     )
 }
 
