@@ -173,3 +173,33 @@ async fn a_node_gets_no_pushed_image_and_loses_no_anonymous_access() {
     put("/api/v1/upstreams/up", json!({"open": true})).await;
     assert_eq!(status(&valid, "up/app", "1").await, 403);
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn anonymous_clients_use_the_credentials_only_if_the_operator_allows_it() {
+    let (origin, cluster) = tokio::join!(Cluster::start(1), Cluster::start_with_accounts(1, &[]));
+    let upstream = MockUpstream::in_front_of(&origin.registry(0)).await;
+    upstream.require_tokens();
+    let image = Image::small("private");
+    push_to_origin(&origin, "app", "v1", &image).await;
+    let admin = cluster.client(0);
+    let anonymous = admin.anonymous();
+    let path = "/api/v1/upstreams/corp";
+    let settings = json!({"registry": upstream.url(), "user": USER, "password": PASSWORD});
+    expect_ok(call(&admin, Method::PUT, path, &settings).await);
+    put_policy(&admin, "corp", json!({"visibility": "public"})).await;
+    let assert_denied = async || {
+        let response = anonymous.manifest("corp/app", "v2").await.unwrap();
+        let body = response.text().await.unwrap();
+        assert!(body.contains("requires authentication"), "{body}");
+    };
+    assert_denied().await;
+
+    expect_ok(call(&admin, Method::PUT, path, &json!({"needs_login": false})).await);
+    pull(&anonymous, "corp/app", "v1", &image).await;
+
+    // A file that does not repeat the choice gets the default.
+    let declared = json!({"registry": upstream.url(), "user": USER});
+    let file = json!({"configuration": {"upstreams": {"corp": declared}}});
+    expect_ok(call(&admin, Method::POST, "/api/v1/configuration", &file).await);
+    assert_denied().await;
+}

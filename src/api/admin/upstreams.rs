@@ -45,6 +45,7 @@ pub fn routes() -> Vec<Route> {
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME),
         Route::put(UPSTREAM_PATH, set, Access::GlobalAdmin("upstream-set"))
             .summary("Add or update an upstream registry")
+            .adds("upstream", |view, name| Ok(view.upstream(name)?.is_some()))
             .response::<WithEffects<types::Upstream>>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
             .body::<UpstreamRequest>()
@@ -253,9 +254,15 @@ fn apply_request(edit: &mut Edit<UpstreamSpec>, request: UpstreamRequest) -> Res
         spec.token_hosts.clear();
         spec.ecr = request.ecr == Some(true);
     }
+    // Anonymous fetches were allowed for one server's images, or only for some of them.
+    let lifts_allow = !spec.allow.is_empty() && request.allow.as_ref().is_some_and(Vec::is_empty);
+    if is_moved || lifts_allow {
+        spec.needs_login.take_if(|needs_login| !*needs_login);
+    }
+    spec.needs_login = request.needs_login.or(spec.needs_login);
     let duration = |seconds: u64| Some(format!("{seconds}s"));
     update_fields!(spec, request: ecr_region, ecr_endpoint, user, prefix, ca);
-    update_fields!(spec, request: mirrors, allow, needs_login, open, pins);
+    update_fields!(spec, request: mirrors, allow, open, pins);
     update_field(&mut spec.keep, request.keep_seconds.map(duration));
     update_field(&mut spec.tag_age, request.tag_age_seconds.map(duration));
     update_field(
@@ -345,6 +352,31 @@ mod tests {
             apply_request(edit, serde_json::from_value(request.clone()).unwrap())
         });
         updated.map(|it| it.record)
+    }
+
+    #[test]
+    fn credentials_imply_a_login_unless_the_operator_chooses_otherwise() {
+        let login = json!({"user": "ann", "password": "secret"});
+        let ecr = json!({"ecr": true, "ecr_region": "eu-west-1"});
+        let lend = json!({"needs_login": false});
+        let moved = json!({"address": "b.example", "user": "ann", "password": "secret"});
+        let [limit, lift] = [json!({"allow": ["library/*"]}), json!({"allow": []})];
+        for (requests, expected) in [
+            (vec![], false),
+            (vec![&login], true),
+            (vec![&ecr], true),
+            (vec![&limit, &login], true),
+            (vec![&login, &json!({"user": ""})], false),
+            (vec![&login, &lend, &login, &limit], false),
+            (vec![&login, &lend, &moved], true),
+            (vec![&login, &lend, &limit, &lift], true),
+        ] {
+            let mut record = updated_record(None, &json!({"registry": "a.example"}));
+            for request in &requests {
+                record = updated_record(record, request);
+            }
+            assert_eq!(record.unwrap().needs_login, expected, "{requests:?}");
+        }
     }
 
     #[test]

@@ -166,8 +166,8 @@ sparse_structs! {
         allow: Vec<String>,
         /// How long a cached tag is served before it is checked again, such as `10m`. By default, every pull checks it.
         tag_age: Option<String>,
-        /// Require authentication for cache misses.
-        needs_login: bool,
+        /// Require authentication for cache misses. Defaults to true if the upstream has credentials.
+        needs_login: Option<bool>,
         /// Accept pushes to the cached repositories, for use during a migration.
         open: bool,
         /// Evict images that are not pulled for this long, such as `30d`.
@@ -248,6 +248,8 @@ sparse_structs! {
         name_claim: Option<String>,
         /// The claim that lists the user's groups. Defaults to `groups`.
         groups_claim: Option<String>,
+        /// The separator of a groups claim that is one string. If omitted, the string is one group.
+        groups_separator: String,
         /// Maps the provider's group names or IDs to registry groups.
         groups: BTreeMap<String, Vec<String>>,
         /// The URL to query when a user has more groups than fit in a token.
@@ -316,7 +318,7 @@ sparse_structs! {
         cron: String,
         /// The preferred region for runs. If that region is down, another region runs the rule.
         region: String,
-        /// Suspend the schedule. A paused export with `overwrite` resumes only if this is set to false.
+        /// Suspend the schedule. A rule that a restore paused, or a paused export with `overwrite`, resumes only if this is set to false.
         paused: Option<bool>,
         user: String,
         password: Option<SecretRef>,
@@ -556,6 +558,9 @@ pub(crate) struct SignerList {
     /// When the newest certificate authority of each signer's root started, in milliseconds since the Unix epoch.
     #[serde(default)]
     pub newest_authority_ms: BTreeMap<String, u64>,
+    /// For each signer, the prefixes with `unsigned=refuse` that trust no other signer or key. Only listed for `*:admin`.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub sole_signer_of: BTreeMap<String, Vec<String>>,
 }
 
 /// The content of a file.

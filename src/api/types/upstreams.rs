@@ -103,6 +103,7 @@ pub struct UpstreamRequest {
     pub allow: Option<Vec<String>>,
     /// How long a cached tag is served before it is revalidated; 0 selects the default for the tag's format.
     pub tag_age_seconds: Option<u64>,
+    /// Require authentication for cache misses. Defaults to true if the upstream has credentials.
     pub needs_login: Option<bool>,
     pub open: Option<bool>,
     /// Cached images that are not pulled for this long are evicted; 0 keeps them indefinitely.

@@ -148,7 +148,7 @@ pub struct Settings {
     /// support a mirror path; '' clears the list
     #[arg(long, value_delimiter = ',', value_name = "HOST")]
     mirror: Option<Vec<String>>,
-    /// Require authentication for cache misses
+    /// Require authentication for cache misses [default: true if the upstream has credentials]
     #[arg(long, value_name = "BOOL")]
     needs_login: Option<bool>,
     /// Cache the images that reporting Kubernetes clusters run from this upstream. With credentials, this implies `--needs-login true`

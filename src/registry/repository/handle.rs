@@ -219,8 +219,11 @@ impl Repository {
     pub(in crate::registry) fn check_may_fetch(&self, origin: &Origin) -> Result<(), Error> {
         origin.check_allowed()?;
         let (name, settings) = (&self.name, &origin.upstream.settings);
+        // A caller with full access has no account to log in to, and could lift the default anyway.
+        let needs_login = settings.needs_login
+            && !(settings.login_is_default && self.principal.is_unrestricted());
         let next_step = match self.principal.account() {
-            _ if !settings.needs_login && self.admitted_by != AdmittedBy::PullCached => {
+            _ if !needs_login && self.admitted_by != AdmittedBy::PullCached => {
                 return Ok(());
             }
             None => "log in first".to_owned(),

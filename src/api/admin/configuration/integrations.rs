@@ -64,6 +64,63 @@ pub(crate) struct StoredUpstream {
     pub acr: bool,
 }
 
+impl StoredUpstream {
+    fn has_credentials(&self) -> bool {
+        self.acr || self.record.ecr.is_some() || !self.record.user.is_empty()
+    }
+
+    /// Returns the `needs_login` to declare, or `None` if the default gives the stored value.
+    fn declared_login(&self) -> Option<bool> {
+        match self.record.needs_login {
+            true => (!self.record.login_is_default).then_some(true),
+            false => self.has_credentials().then_some(false),
+        }
+    }
+}
+
+/// Returns `needs_login` and `login_is_default` for the record of `spec`. Credentials imply a login,
+/// because anonymous clients could otherwise fetch private images with them.
+fn login_requirement(
+    spec: &UpstreamSpec,
+    object: &mut Object,
+    old: Option<&StoredUpstream>,
+) -> io::Result<(bool, bool)> {
+    let has_credentials = spec.ecr || spec.acr || !spec.user.is_empty();
+    let had_login = old.map(|old| old.record.needs_login);
+    // The nodes' mirror would otherwise lend the credentials to the author of any Pod.
+    if spec.cache_running && has_credentials {
+        if spec.needs_login != Some(true) {
+            object.warnings.push(
+                "the upstream has credentials and caches running images, so cache misses require \
+                 a login"
+                    .to_owned(),
+            );
+        }
+        return Ok((true, false));
+    }
+    if spec.needs_login.is_some() || !has_credentials {
+        return Ok((spec.needs_login == Some(true), false));
+    }
+    let is_finalized = object.context.view.has_safe_defaults()?;
+    // A file that was written for 0.8.0 must not undo what the upgrade leaves as it is.
+    if let Some(old) = old.filter(|old| old.has_credentials() && !old.record.needs_login)
+        && old.record.allow == spec.allow
+        && !(is_finalized && spec.allow.is_empty())
+    {
+        return Ok((false, false));
+    }
+    // Without `login_is_default`, a registry without accounts could never fetch.
+    let needs_login = is_finalized || object.context.has_accounts;
+    if object.context.has_accounts && had_login == Some(false) {
+        object.warnings.push(
+            "the upstream has credentials, so cache misses now require a login; to let anonymous \
+             clients fetch with them, pass `--needs-login false` or set `needs_login: false`"
+                .to_owned(),
+        );
+    }
+    Ok((needs_login, is_finalized))
+}
+
 impl Kind for UpstreamSpec {
     const SECTION: &'static str = "upstreams";
     const AUDIT_ACTIONS: [&'static str; 3] = ["upstream-set", "upstream-set", "upstream-remove"];
@@ -110,7 +167,7 @@ impl Kind for UpstreamSpec {
             token_hosts,
             allow: record.allow,
             tag_age: format_duration(record.tag_age_ms),
-            needs_login: record.needs_login,
+            needs_login: stored.declared_login(),
             cache_running: running.cache_running,
             platforms: running.platforms,
             open: record.open,
@@ -130,20 +187,11 @@ impl Kind for UpstreamSpec {
         object: &mut Object,
         old: Option<&Self::Record>,
     ) -> Result<(Self::Record, Vec<Step>), Error> {
+        let (needs_login, login_is_default) = login_requirement(self, object, old)?;
         let before = old.cloned().unwrap_or_default();
         let old = &before.record;
         check_token_hosts(&self.token_hosts).map_err(|error| invalid("token_hosts", error))?;
         check_platforms(&self.platforms).map_err(|error| invalid("platforms", error))?;
-        // The nodes' mirror would otherwise lend the credentials to the author of any Pod.
-        let has_credentials = self.ecr || self.acr || !self.user.is_empty();
-        let needs_login = self.needs_login || self.cache_running && has_credentials;
-        if needs_login && !self.needs_login {
-            object.warnings.push(
-                "the upstream has credentials and caches running images, so cache misses require \
-                 a login"
-                    .to_owned(),
-            );
-        }
         let (mut url, host) = address("registry", &self.registry)?;
         if let Some(custom) = &self.address {
             url = address("address", custom)?.0;
@@ -183,6 +231,7 @@ impl Kind for UpstreamSpec {
             allow: self.allow.clone(),
             tag_age_ms: parse_duration("tag_age", self.tag_age.as_deref())?,
             needs_login,
+            login_is_default,
             ca: parse_ca(&self.ca, &old.ca)?,
             allowances: Vec::new(),
             keep_ms: parse_duration("keep", self.keep.as_deref())?,
@@ -445,7 +494,8 @@ mod tests {
     #[test]
     fn webhook_tokens_are_not_described() {
         for (path, is_dumped) in [
-            ("/hooks/registry", true),
+            ("/", true),
+            ("/hook/9f8e7d6c5b4a", false),
             ("/services/T0/B0/0123456789abcdefghijklmn", false),
             ("/build?token=1", false),
         ] {

@@ -7,6 +7,7 @@
 
 use std::io;
 
+use crate::db::decode::decode;
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::model::running::RunningCache;
@@ -44,6 +45,23 @@ impl Apply<'_> {
         Ok(pb::outcome::Result::Done(pb::Done {
             created: before.is_none(),
         }))
+    }
+
+    /// Requires a login for the cache misses of each upstream that has credentials and no `allow`.
+    pub(crate) fn require_upstream_logins(&mut self) -> io::Result<()> {
+        for (key, value) in self.tx.scan(keys::UPSTREAMS)? {
+            let mut record: pb::UpstreamRecord = decode("upstream", &value)?;
+            let name = String::from_utf8_lossy(&key[keys::UPSTREAMS.len()..]).into_owned();
+            let has_credentials = !record.user.is_empty()
+                || record.ecr.is_some()
+                || self.tx.json::<bool>(&keys::acr_login(&name))? == Some(true);
+            if has_credentials && !record.needs_login && record.allow.is_empty() {
+                record.needs_login = true;
+                record.login_is_default = true;
+                self.tx.put_message(key, &record);
+            }
+        }
+        Ok(())
     }
 
     pub fn remove_upstream(&mut self, remove: &pb::RemoveUpstream) -> Decision {

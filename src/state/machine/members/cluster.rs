@@ -79,6 +79,11 @@ impl Apply<'_> {
                 }
             }
         }
+        if raise.to >= version::VERSION_WITH_SAFE_DEFAULTS
+            && !self.supports(version::VERSION_WITH_SAFE_DEFAULTS)?
+        {
+            self.require_upstream_logins()?;
+        }
         record.version = raise.to;
         self.tx.put_message(keys::CLUSTER.to_vec(), &record);
         Ok(DONE)
