@@ -2,6 +2,7 @@
 //!
 //! The bcrypt hashes are imported unchanged, so users keep their passwords.
 
+use std::collections::HashMap;
 use std::path::Path;
 
 use reqwest::Method;
@@ -19,6 +20,12 @@ struct HtpasswdEntry {
     name: String,
     #[serde(skip)]
     hash: String,
+    /// The numbers of the user's lines.
+    #[serde(skip)]
+    lines: Vec<usize>,
+    /// Whether those lines have different hashes.
+    #[serde(skip)]
+    is_ambiguous: bool,
     /// The import status shown to the operator.
     state: String,
 }
@@ -27,23 +34,41 @@ struct HtpasswdEntry {
 const STATUS_NEW: &str = "new";
 const STATUS_UNSUPPORTED_HASH: &str = "skipped: only bcrypt hashes of cost 4 to 14 are supported; set a new password with `roadstead user add`";
 
-/// Parses `name:hash` lines, tolerating a byte order mark, CRLF line endings and comments.
+/// Parses `name:hash` and `name:hash:comment` lines into one entry for each name. Tolerates CRLF
+/// line endings and comment lines.
+///
+/// Servers disagree on which of a user's lines counts, so a user with different hashes is skipped.
 fn parse_users(text: &str) -> Vec<HtpasswdEntry> {
-    let lines = text.lines().map(str::trim);
-    let pairs = lines
-        .filter(|line| !line.starts_with('#'))
-        .filter_map(|line| line.split_once(':'));
-    let user = |(name, hash): (&str, &str)| HtpasswdEntry {
-        name: name.to_owned(),
-        hash: hash.to_owned(),
-        state: if is_bcrypt(hash) {
-            STATUS_NEW
-        } else {
-            STATUS_UNSUPPORTED_HASH
+    let mut users: Vec<HtpasswdEntry> = Vec::new();
+    let mut positions = HashMap::new();
+    for (number, line) in (1..).zip(text.lines().map(str::trim)) {
+        let Some((name, rest)) = line.split_once(':').filter(|_| !line.starts_with('#')) else {
+            continue;
+        };
+        let hash = rest.split_once(':').map_or(rest, |(hash, _comment)| hash);
+        let position = *positions.entry(name).or_insert(users.len());
+        if position == users.len() {
+            let state = match is_bcrypt(hash) {
+                true => STATUS_NEW,
+                false => STATUS_UNSUPPORTED_HASH,
+            };
+            users.push(HtpasswdEntry {
+                name: name.to_owned(),
+                hash: hash.to_owned(),
+                lines: Vec::new(),
+                is_ambiguous: false,
+                state: state.to_owned(),
+            });
         }
-        .to_owned(),
-    };
-    pairs.map(user).collect()
+        let user = &mut users[position];
+        user.lines.push(number);
+        user.is_ambiguous |= user.hash != hash;
+    }
+    for user in users.iter_mut().filter(|user| user.is_ambiguous) {
+        let lines = Vec::from_iter(user.lines.iter().map(usize::to_string)).join(", ");
+        user.state = format!("skipped: lines {lines} have different hashes");
+    }
+    users
 }
 
 async fn create_user(session: &Session, name: &str, body: &NewAccount) -> Result<(), Failure> {
@@ -89,7 +114,14 @@ pub async fn import(
     session.show_with(&users, |users| {
         let row = |user: &HtpasswdEntry| vec![user.name.clone(), user.state.clone()];
         output::table(&["NAME", "STATE"], users.iter().map(row).collect())
-    })
+    })?;
+    match users.iter().filter(|user| user.is_ambiguous).count() {
+        0 => Ok(()),
+        count => Err(Failure::refused(
+            format!("skipped {count} user(s) with several passwords in the file"),
+            "delete each user's outdated lines, and run the command again",
+        )),
+    }
 }
 
 #[cfg(test)]
@@ -109,6 +141,30 @@ mod tests {
                 "{state}"
             );
         }
+    }
+
+    #[test]
+    fn a_user_with_different_hashes_gets_none_of_them() {
+        let [old, new] = ["a", "b"].map(|letter| format!("$2y$05${}", letter.repeat(53)));
+        let text = format!(
+            "dup:{old}\n# note\nsame:{old}\ndup:{new}\nsame:{old}:again\nmd5:{old}\nmd5:$apr1$x$y\n"
+        );
+        let users = parse_users(&text);
+        assert_eq!(
+            Vec::from_iter(users.iter().map(|user| (&*user.name, &*user.state))),
+            [
+                ("dup", "skipped: lines 1, 4 have different hashes"),
+                ("same", STATUS_NEW),
+                ("md5", "skipped: lines 6, 7 have different hashes"),
+            ]
+        );
+    }
+
+    #[test]
+    fn a_comment_field_is_not_part_of_the_hash() {
+        let hash = format!("$2y$05${}", "a".repeat(53));
+        let user = &parse_users(&format!("ann:{hash}:Ann Lee: platform team"))[0];
+        assert_eq!((&user.hash, &*user.state), (&hash, STATUS_NEW));
     }
 
     #[test]
