@@ -6,7 +6,6 @@
 use std::collections::BTreeMap;
 use std::path::Path;
 
-use regex::Regex;
 use serde::Deserialize;
 
 use crate::harness::admin::{set_visibility, token};
@@ -145,26 +144,22 @@ struct K3sRegistries {
 #[serde(deny_unknown_fields)]
 struct K3sMirror {
     endpoint: Vec<String>,
-    /// Replacements for the repository's name, by regular expression.
-    rewrite: BTreeMap<String, String>,
 }
 
-/// k3s itself does not run. The test pulls from the locations that its documented rules select.
+/// k3s itself does not run. It passes an endpoint with a path to containerd with `override_path`.
 #[tokio::test(flavor = "multi_thread")]
 async fn k3s_mirror_config_has_the_documented_format() {
     let fixture = Fixture::new().await;
     let registries: K3sRegistries = serde_saphyr::from_str(&fixture.client_config("k3s")).unwrap();
     let mirror = &registries.mirrors["docker.io"];
-    assert_eq!((mirror.endpoint.len(), mirror.rewrite.len()), (2, 1));
-    let (pattern, replacement) = mirror.rewrite.first_key_value().unwrap();
-    let repository = Regex::new(pattern)
-        .unwrap()
-        .replace("team/app", replacement);
-    for endpoint in &mirror.endpoint {
-        let host = endpoint.strip_prefix("http://").unwrap();
-        let reference = format!("{host}/{repository}:v1");
-        Skopeo.pull(&reference, &fixture.image).unwrap();
-    }
+    assert_eq!(mirror.endpoint.len(), 2);
+    let certs = fixture.dir.path().join("certs.d");
+    std::fs::create_dir_all(certs.join("docker.io")).unwrap();
+    let host = |endpoint: &String| format!("[host.{endpoint:?}]\noverride_path = true\n");
+    let hosts = String::from_iter(mirror.endpoint.iter().map(host));
+    std::fs::write(certs.join("docker.io/hosts.toml"), hosts).unwrap();
+    let containerd = Containerd::start().await.with_mirrors(&certs);
+    containerd.pull(IMAGE_NAME, &fixture.image).unwrap();
 }
 
 #[tokio::test(flavor = "multi_thread")]

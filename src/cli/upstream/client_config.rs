@@ -178,21 +178,22 @@ impl MirrorClient {
                 }
                 text
             }
+            // k3s and Talos send no `Roadstead-Names` header. Only a prefix before `/v2` then shows
+            // that the rest of the path is the upstream's own name.
             MirrorClient::K3s => {
                 let endpoints: Vec<String> = servers
                     .iter()
-                    .map(|server| format!("      - \"{server}\"\n"))
+                    .map(|server| format!("      - \"{server}{prefix_path}/v2\"\n"))
                     .collect();
                 format!(
-                    "# /etc/rancher/k3s/registries.yaml\nmirrors:\n  {registry}:\n    endpoint:\n{}    rewrite:\n      \"^(.*)$\": \"{}$1\"\n",
-                    endpoints.concat(),
-                    format!("{prefix_path}/").trim_start_matches('/')
+                    "# /etc/rancher/k3s/registries.yaml\nmirrors:\n  {registry}:\n    endpoint:\n{}",
+                    endpoints.concat()
                 )
             }
             MirrorClient::Talos => {
                 let endpoints: Vec<String> = servers
                     .iter()
-                    .map(|server| format!("          - \"{server}/v2{prefix_path}\"\n"))
+                    .map(|server| format!("          - \"{server}{prefix_path}/v2\"\n"))
                     .collect();
                 // Newer Talos versions also have a dedicated document type for mirrors, but older
                 // ones reject it. The warning is needed because containerd rejects a `hosts.toml`
