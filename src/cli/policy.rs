@@ -71,6 +71,10 @@ pub enum Command {
         /// Show the effects, such as the tags and images that would be deleted, without changing the policy
         #[arg(long)]
         dry_run: bool,
+        /// Skip the confirmation of a change that makes repositories public, or that leaves `unsigned=refuse`
+        /// without a trusted key or signer
+        #[arg(long)]
+        yes: bool,
     },
     /// Remove policy keys from a prefix
     ///
@@ -86,6 +90,10 @@ pub enum Command {
         /// Show the effects, such as the tags and images that would be deleted, without changing the policy
         #[arg(long)]
         dry_run: bool,
+        /// Skip the confirmation of a change that makes repositories public, or that leaves `unsigned=refuse`
+        /// without a trusted key or signer
+        #[arg(long)]
+        yes: bool,
     },
 }
 
@@ -107,15 +115,20 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             prefix,
             settings,
             dry_run,
+            yes,
         } => {
             let (path, body) = (path(&prefix)?, pairs(&settings)?);
             let client = client.with_timeout(CHANGE_TIMEOUT);
+            let pairs = body
+                .iter()
+                .map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()));
+            let pairs = Vec::from_iter(pairs);
             if dry_run {
-                let pairs = body
-                    .iter()
-                    .map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()));
-                let change = preview(&client, &path, "set", pairs.collect());
+                let change = preview(&client, &path, "set", pairs);
                 return format.show(&change.await?, render_preview);
+            }
+            if !yes && !is_confirmed(&client, &path, "set", pairs).await? {
+                return Ok(());
             }
             let change = client.send(Method::PUT, &path, &body);
             format.show(&change.await?, render_change)
@@ -124,12 +137,16 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             prefix,
             keys,
             dry_run,
+            yes,
         } => {
             let client = client.with_timeout(CHANGE_TIMEOUT);
             let mut path = path(&prefix)?;
             if dry_run {
                 let change = preview(&client, &path, "unset", keys);
                 return format.show(&change.await?, render_preview);
+            }
+            if !yes && !is_confirmed(&client, &path, "unset", keys.clone()).await? {
+                return Ok(());
             }
             for (i, key) in keys.iter().enumerate() {
                 path.push_str(if i == 0 { "?key=" } else { "&key=" });
@@ -139,6 +156,59 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             format.show(&change.await?, render_change)
         }
     }
+}
+
+/// On a terminal, shows the warnings about a change of anonymous access, and asks for confirmation.
+async fn is_exposure_confirmed(
+    client: &Client,
+    path: &str,
+    action: &str,
+    mut values: Vec<String>,
+) -> Result<bool, Failure> {
+    let keys = [Key::Visibility.as_str(), "anonymous-from"];
+    values.retain(|value| keys.contains(&value.split('=').next().unwrap_or_default()));
+    let only_restricts = values.iter().all(|value| value == "visibility=private");
+    if only_restricts || !output::is_interactive() {
+        return Ok(true);
+    }
+    let change = preview(client, path, action, values).await?;
+    for line in warnings(&change) {
+        output::eprint(&format!("{line}\n"));
+    }
+    let question = "Change who can pull without a login?";
+    output::confirm(client.cluster(), question, change.warnings.is_empty())
+}
+
+/// Asks for confirmation if a change makes repositories public, or refuses every pull from a prefix.
+async fn is_confirmed(
+    client: &Client,
+    path: &str,
+    action: &str,
+    mut values: Vec<String>,
+) -> Result<bool, Failure> {
+    if !is_exposure_confirmed(client, path, action, values.clone()).await? {
+        return Ok(false);
+    }
+    // The other keys do not affect the result, and can be expensive to preview.
+    let keys = [Key::Unsigned, Key::SignedBy].map(Key::as_str);
+    values.retain(|value| keys.contains(&value.split('=').next().unwrap_or_default()));
+    if values.is_empty() {
+        return Ok(true);
+    }
+    let change = preview(client, path, action, values).await?;
+    confirm_closing(client, &change.closed_prefixes)
+}
+
+/// Asks whether to leave `prefixes` with `unsigned=refuse` and without trust, unless there are none.
+pub(super) fn confirm_closing(client: &Client, prefixes: &[String]) -> Result<bool, Failure> {
+    if prefixes.is_empty() {
+        return Ok(true);
+    }
+    output::eprint(&format!(
+        "warning: the change refuses every pull from {}, because unsigned=refuse then has no trusted key or signer\n",
+        prefixes.join(", ")
+    ));
+    output::confirm(client.cluster(), "Refuse these pulls?", false)
 }
 
 /// Requests the effect of a change without applying it. `action` is `set` or `unset`.

@@ -9,6 +9,8 @@ use crate::cli::accounts::path_segment;
 use crate::cli::connection::Client;
 use crate::cli::input;
 use crate::cli::output::{Columns, Failure, Format, approximate_duration};
+use crate::cli::policy::confirm_closing;
+use crate::model::policy::{Prefix, is_under};
 use crate::util::clock::wall_ms;
 
 const SIGNERS_PATH: &str = "/api/v1/signers";
@@ -30,6 +32,9 @@ pub enum Command {
     Remove {
         /// Signer name
         name: String,
+        /// Skip the confirmation if `unsigned=refuse` depends on this signer alone
+        #[arg(long)]
+        yes: bool,
     },
 }
 
@@ -55,6 +60,9 @@ pub struct AddArgs {
     /// Also accept a SLSA provenance attestation, such as GitHub's
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true", value_name = "BOOL")]
     provenance: Option<bool>,
+    /// Skip the confirmation if a new `--prefix` leaves `unsigned=refuse` without a trusted key or signer
+    #[arg(long)]
+    yes: bool,
 }
 
 pub async fn run(command: Command, client: Client, format: Format) -> Result<(), Failure> {
@@ -70,6 +78,17 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                 provenance: args.provenance,
             };
             let old: SignerList = client.get(SIGNERS_PATH).await?;
+            if let Some(Ok(prefix)) = change.prefix.as_deref().map(Prefix::from_input) {
+                let mut closed = old
+                    .sole_signer_of
+                    .get(&args.name)
+                    .cloned()
+                    .unwrap_or_default();
+                closed.retain(|other| !is_under(other, prefix.as_str()));
+                if !args.yes && !confirm_closing(&client, &closed)? {
+                    return Ok(());
+                }
+            }
             let new: SignerList = client
                 .send(Method::PUT, &path(&args.name)?, &change)
                 .await?;
@@ -82,7 +101,14 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             format.show(&new, render)
         }
         Command::List => format.show(&client.get(SIGNERS_PATH).await?, render),
-        Command::Remove { name } => {
+        Command::Remove { name, yes } => {
+            if !yes {
+                let mut list: SignerList = client.get(SIGNERS_PATH).await?;
+                let closed = list.sole_signer_of.remove(&name).unwrap_or_default();
+                if !confirm_closing(&client, &closed)? {
+                    return Ok(());
+                }
+            }
             let removed: Changed = client.call(Method::DELETE, &path(&name)?).await?;
             format.show(&removed, |_| format!("removed signer {name}\n"))
         }

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use crate::harness::admin::{call, expect_ok, put_policy};
 use crate::harness::client::{Client, Image, sha256};
 use crate::harness::cluster::Cluster;
-use crate::harness::commands::{expect_success, roadstead};
+use crate::harness::commands::{expect_success, roadstead, run_line};
 use crate::harness::keyless::{artifact, fixture, push_signed, signer};
 use crate::harness::scanner::pull;
 use crate::harness::signer::Signer;
@@ -96,16 +96,13 @@ async fn each_format_is_served_and_each_mismatch_has_its_reason() {
     set(json!({"trusted_root": format!("\u{feff}{}", roots.join("\r\n")), "provenance": false}))
         .await;
     expect(&admin, "team/provenance", "not a signature").await;
-    assert_eq!(
-        call(&admin, Method::DELETE, PATH, &Value::Null).await.0,
-        400
-    );
-    assert_eq!(
-        call(&admin, Method::PUT, PATH, &json!({"prefix": "other"}))
-            .await
-            .0,
-        400
-    );
+    for change in ["signer remove release", "signer add release --prefix other"] {
+        let text = run_line(&cluster, change, false);
+        assert!(text.contains("every pull from team"), "{text}");
+    }
+    run_line(&cluster, "signer add release --prefix other --yes", true);
+    expect(&admin, "team/bundle", "no key or signer").await;
+    run_line(&cluster, "signer add release --prefix team", true);
 
     expect_success(&roadstead(
         &cluster,

@@ -282,13 +282,36 @@ async fn without_accounts_an_unsigned_image_can_be_scanned_and_signed() {
     let warnings = |args: &[&str]| output_text(&roadstead(&cluster, &[&["policy"], args].concat()));
     let preview = warnings(&["set", "team", "findings=high", "--dry-run"]);
     assert!(preview.contains("no scanner covers"), "{preview}");
-    let keyless = warnings(&["set", "team/app", "unsigned=refuse"]);
-    assert!(keyless.contains("has no effect"), "{keyless}");
     push_small_image(&cluster, "team/app").await;
+    let unconfirmed = warnings(&["set", "team/app", "unsigned=refuse"]);
+    assert!(unconfirmed.contains("`--yes`"), "{unconfirmed}");
     assert_eq!(status(&client, Method::GET, V1, PODMAN).await, 200);
+    let keyless = warnings(&["set", "team/app", "unsigned=refuse", "--yes"]);
+    assert!(keyless.contains("refuses every pull"), "{keyless}");
+    assert_eq!(status(&client, Method::GET, V1, PODMAN).await, 403);
+
+    // Removing the last key is possible after a confirmation, and opens nothing.
+    put_policy(
+        &client,
+        "team",
+        json!({"signed-by": KEY, "unsigned": "refuse"}),
+    )
+    .await;
+    let unconfirmed = warnings(&["unset", "team", "signed-by"]);
+    assert!(
+        unconfirmed.contains("from team, team/app,"),
+        "{unconfirmed}"
+    );
+    assert!(unconfirmed.contains("`--yes`"), "{unconfirmed}");
+    warnings(&["unset", "team", "signed-by", "--yes"]);
+    let (code, _, body) = pull(&client, "team/app", "v1").await;
+    assert!(code == 403 && body.contains("no key or signer"), "{body}");
+    let report = output_text(&roadstead(&cluster, &["status"]));
+    assert!(
+        report.contains("every pull from team, team/app"),
+        "{report}"
+    );
     put_policy(&client, "team", both_policies()).await;
-    let preview = warnings(&["unset", "team", "signed-by", "--dry-run"]);
-    assert!(preview.contains("no effect for team/app"), "{preview}");
 
     let settings = json!({"url": adapter.url});
     expect_ok(call(&client, Method::PUT, "/api/v1/scanners/trivy", &settings).await);

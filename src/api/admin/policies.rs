@@ -412,6 +412,7 @@ async fn describe_change(
         set: own_json(&after, prefix)?,
         effective: effective_json(&after, prefix)?,
         warnings: own.warnings,
+        closed_prefixes: after.prefixes_closed_since(&before)?,
         deletions: own.deletions,
     })
 }

@@ -47,7 +47,11 @@ async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<SignerList> {
     let visible = signers
         .iter()
         .filter(|it| it.rules.prefix.parse().is_ok_and(is_visible));
-    Ok(Json(describe(&Vec::from_iter(visible))))
+    let mut list = describe(&Vec::from_iter(visible));
+    if caller.is_global_admin() {
+        list.sole_signer_of = api.walk(View::prefixes_by_sole_signer).await?;
+    }
+    Ok(Json(list))
 }
 
 fn describe(signers: &[&KeylessSigner]) -> SignerList {
@@ -58,6 +62,7 @@ fn describe(signers: &[&KeylessSigner]) -> SignerList {
             .map(|it| (it.name.clone(), signer_summary(it)))
             .collect(),
         newest_authority_ms: signers.iter().filter_map(start).collect(),
+        sole_signer_of: Default::default(),
     }
 }
 

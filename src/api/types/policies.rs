@@ -62,6 +62,10 @@ pub struct PolicyChange {
     pub set: PolicyValues,
     pub effective: BTreeMap<String, PolicyValue>,
     pub warnings: Vec<String>,
+    /// The prefixes that the change leaves with `unsigned=refuse` and without a trusted key or signer, so that they
+    /// refuse every pull.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub closed_prefixes: Vec<String>,
     /// Present if the change leaves a `keep` or `untagged` rule in effect.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub deletions: Option<DeletionPreview>,

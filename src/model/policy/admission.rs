@@ -168,7 +168,8 @@ pub(crate) struct ManifestEvidence {
     pub image: String,
     pub kind: Result<Kind, String>,
     pub is_signed: Result<bool, String>,
-    /// Present if keyless signers apply: why they reject the image's signatures, if it has any.
+    /// Present if keyless signers apply, or if a signature is required and nobody is trusted: why the
+    /// image's signatures are rejected. It may be empty if the image has none.
     pub keyless_rejection: Option<String>,
     /// The runnable format of an artifact.
     pub format: Result<Option<&'static str>, String>,

@@ -27,6 +27,8 @@ const OWN_PUSH_MS: u64 = 3600 * 1000;
 const DAY_MS: u64 = 24 * 3600 * 1000;
 /// Keeps a warning within the size limit for `Warning` headers.
 const MAX_WARNING_CHARS: usize = 1500;
+const NO_TRUST: &str = "no key or signer is trusted for this repository; an administrator must set \
+    the `signed-by` policy or add a signer";
 
 /// The details of a manifest request that exemptions depend on.
 #[derive(Clone, Copy, Default)]
@@ -210,6 +212,12 @@ impl Repository {
                 _ => String::new(),
             });
             is_signed = verified.map(|verified| verified.is_ok());
+        }
+        if policy.unsigned.value == Unsigned::Refuse
+            && trust.is_empty()
+            && view.has_safe_defaults()?
+        {
+            keyless_rejection = Some(NO_TRUST.to_owned());
         }
         let mut scans = Vec::new();
         if let (Some(min_severity), Ok(Kind::Image)) = (policy.findings.value.from, &kind) {

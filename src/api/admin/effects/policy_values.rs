@@ -82,13 +82,6 @@ fn value_warnings(keys: &[Key], policy: &Effective, view: &View) -> io::Result<V
                 .to_owned(),
         );
     }
-    if is_changed(Key::Untagged) && policy.untagged_days.value > 0 {
-        warnings.push(
-            "untagged images are deleted even if clients pull them by digest; `roadstead repo \
-             untagged REPOSITORY` lists them with their expiration times"
-                .to_owned(),
-        );
-    }
     Ok(warnings)
 }
 
@@ -131,13 +124,22 @@ fn pull_policy_warnings(
             others.filter(|other| other.ancestors().skip(1).any(|up| up == prefix.as_str()));
         for affected in std::iter::once(prefix.clone()).chain(below) {
             let policy = view.policy(&affected)?;
-            if policy.unsigned.value != Unsigned::Allow && view.trust(&affected)?.is_empty() {
-                warnings.push(format!(
-                    "unsigned={} has no effect for {affected} without a trusted key, so unsigned \
-                     images can be pulled; set signed-by=@FILE, or run `roadstead signer add`",
-                    policy.unsigned.value.as_str()
-                ));
+            let unsigned = policy.unsigned.value;
+            if unsigned == Unsigned::Allow || !view.trust(&affected)?.is_empty() {
+                continue;
             }
+            let effect = if unsigned == Unsigned::Refuse && view.has_safe_defaults()? {
+                format!("refuses every pull from {affected} without a trusted key or signer")
+            } else {
+                format!(
+                    "has no effect for {affected} without a trusted key, so unsigned images can be \
+                     pulled"
+                )
+            };
+            warnings.push(format!(
+                "unsigned={} {effect}; set signed-by=@FILE, or run `roadstead signer add`",
+                unsigned.as_str()
+            ));
         }
     }
     let policy = view.policy(prefix)?;

@@ -10,6 +10,7 @@ use crate::model::policy::{KeylessSigner, Prefix, SignerRules, Trust, Unsigned};
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::refusal;
+use crate::state::machine::version::VERSION_WITH_SAFE_DEFAULTS;
 
 const MAX_SIGNERS: usize = 200;
 
@@ -59,9 +60,10 @@ impl Apply<'_> {
     }
 
     /// Fails if `unsigned=refuse` has lost its effect somewhere because the signers differ from `before`.
+    /// With safe defaults, such a prefix refuses pulls instead.
     pub(crate) fn check_signatures_enforced(&self, before: &[KeylessSigner]) -> Decision<()> {
         let after = self.signers()?;
-        if after == before {
+        if after == before || self.supports(VERSION_WITH_SAFE_DEFAULTS)? {
             return Ok(());
         }
         let policies = self

@@ -89,7 +89,7 @@ impl View {
             .unwrap_or(false))
     }
 
-    /// Returns whether a policy can object to a pull. `unsigned` has no effect without a key or signer.
+    /// Returns whether a policy can object to a pull.
     pub(crate) fn checks_pulls(&self, repository: &RepositoryName) -> io::Result<bool> {
         if self
             .policy_field(repository, |it| it.findings.or(it.unsigned))?
@@ -100,6 +100,7 @@ impl View {
         let prefix = Prefix::from(repository);
         let policy = self.policy(&prefix)?;
         Ok(policy.findings.value.from.is_some()
+            || policy.unsigned.value == Unsigned::Refuse && self.has_safe_defaults()?
             || policy.unsigned.value != Unsigned::Allow && !self.trust(&prefix)?.is_empty())
     }
 
@@ -214,10 +215,7 @@ impl View {
 
     /// Like [`Self::ack_needed`], for repositories under `prefix` without a more specific policy.
     pub(crate) fn needed_under(&self, prefix: &Prefix) -> io::Result<usize> {
-        let policy = self.policy(prefix)?;
-        let version = self.cluster_version()?.unwrap_or_default();
-        let (ack, within) = (policy.ack.value, &policy.regions.value);
-        self.dry_run(|apply| apply.required_regions(&self.nodes()?, ack, within, version))
+        Ok(self.ack_target(prefix)?.needed)
     }
 
     /// Returns the regions in which the repository's blobs may be stored.
@@ -233,6 +231,7 @@ impl View {
             &self.nodes()?,
             None,
             self.supports(VERSION_WITH_DRAINS)?,
+            self.shared_stores()?,
         ))
     }
 
