@@ -14,7 +14,7 @@ use crate::util::audit::{Event, MAX_EVENTS, Outcome};
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:
   roadstead audit
-  roadstead audit --all-nodes --since 24h --outcome denied")]
+  roadstead audit --since 24h --outcome denied")]
 pub struct Args {
     /// Show events newer than this, for example 30m or 24h
     #[arg(long, value_parser = output::duration, default_value = "1h", value_name = "TIME")]
@@ -22,9 +22,9 @@ pub struct Args {
     /// Show only events with this outcome
     #[arg(long, value_name = "OUTCOME", value_parser = ["done", "denied", "failed"])]
     outcome: Option<String>,
-    /// Merge the logs of all nodes, and name those that did not respond
-    #[arg(long)]
-    all_nodes: bool,
+    /// Accepted for scripts; the logs of all nodes are always merged
+    #[arg(long = "all-nodes", hide = true)]
+    _all_nodes: bool,
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -49,12 +49,11 @@ fn outcome_name(outcome: Outcome) -> &'static str {
     }
 }
 
-/// Prints the audit log of the region that serves the request, or the merged logs of all nodes.
+/// Prints the merged audit logs of all nodes, and names each node that did not respond.
 pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failure> {
-    let mut path = format!("/api/v1/audit?since_seconds={}", args.since.as_secs());
-    if args.all_nodes {
-        path += "&all_nodes=true";
-    }
+    // A node of the previous release merges the logs only on request.
+    let seconds = args.since.as_secs();
+    let path = format!("/api/v1/audit?since_seconds={seconds}&all_nodes=true");
     let mut log: AuditLog = client.get(&path).await?;
     if log.events.len() >= MAX_EVENTS {
         eprintln!(
@@ -78,11 +77,9 @@ pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failu
 fn render(log: &AuditLog) -> String {
     let time = |event: &Event| event.at.get(..19).unwrap_or(&event.at).replace('T', " ");
     let index = |event: &Event| event.index.map_or(String::new(), |index| index.to_string());
-    let mut columns = output::Columns::of(&log.events).column("TIME (UTC)", time);
-    if log.regions.is_some() {
-        columns = columns.column("REGION", |event| &event.region);
-    }
-    let table = columns
+    let table = output::Columns::of(&log.events)
+        .column("TIME (UTC)", time)
+        .column("REGION", |event| &event.region)
         .column("ACTOR", |event| match &event.subject {
             Some(subject) => format!("{} ({subject})", event.who),
             None => event.who.clone(),
@@ -94,18 +91,8 @@ fn render(log: &AuditLog) -> String {
         .column("INDEX", index)
         .column("DETAIL", |event| &event.detail)
         .render();
-    if let Some(regions) = &log.regions {
-        return format!(
-            "{table}{} event(s) from {}\n",
-            log.events.len(),
-            regions.join(", ")
-        );
-    }
-    format!(
-        "{table}{} event(s) from region {}; audit logs are per region, so use `--server` to query another region\n",
-        log.events.len(),
-        log.region
-    )
+    let regions = log.regions.as_deref().unwrap_or_default().join(", ");
+    format!("{table}{} event(s) from {regions}\n", log.events.len())
 }
 
 /// Runs a `signing-key` subcommand and prints the resulting list of keys.

@@ -274,7 +274,7 @@ enum Command {
     Scanner(scanner::Command),
     /// Show the audit log
     ///
-    /// Each node has its own audit log. Use `--server` to choose the node, or `--all-nodes` to merge them.
+    /// Merges the logs of all nodes, and names each node that did not respond.
     Audit(audit::Args),
     /// List and rotate the keys that sign short-lived tokens
     #[command(subcommand)]

@@ -118,7 +118,9 @@ async fn the_merged_audit_log_keeps_the_limits_and_the_log_stream_outlives_a_nod
         let pushes = events.filter(|it| it["action"] == "push" && it["target"] == "acme/app:v1");
         Vec::from_iter(pushes.map(|it| it["region"].as_str().unwrap())).join(" ")
     };
-    let (merged, local) = (format!("{AUDIT}?all_nodes=true"), get(&admin, AUDIT).await);
+    let local = get(&admin, &format!("{AUDIT}?all_nodes=false")).await;
+    let merged = format!("{AUDIT}?all_nodes=true");
+    assert_eq!(pushes(&get(&admin, AUDIT).await), "r3 r1 r2");
     assert_eq!((pushes(&local).as_str(), local.get("gaps")), ("r1", None));
     for (client, sees_all) in [(&admin, true), (&owner, false)] {
         let log = get(client, &merged).await;

@@ -160,7 +160,7 @@ pub struct NewPassword {
 #[serde(deny_unknown_fields)]
 pub struct ProviderOfAccount {
     pub provider: String,
-    /// The user's ID at the provider. If omitted, the next user who signs in under the account's name is linked.
+    /// The user's ID at the provider. Required for OpenID Connect. If omitted, the LDAP user with the account's name is linked.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub subject: Option<String>,
 }
@@ -239,15 +239,15 @@ pub struct Session {
     pub external_url: Option<String>,
 }
 
-/// The audit log of one region.
+/// The merged audit logs of the nodes.
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct AuditLog {
     pub region: String,
     pub events: Vec<crate::util::audit::Event>,
-    /// The regions whose entries are merged. Only with `all_nodes`.
+    /// The regions whose entries are merged. Absent with `all_nodes=false`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub regions: Option<Vec<String>>,
-    /// The nodes whose entries are missing, each with the reason. Only with `all_nodes`.
+    /// The nodes whose entries are missing, each with the reason. Absent with `all_nodes=false`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gaps: Option<Vec<String>>,
 }

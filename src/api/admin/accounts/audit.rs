@@ -1,4 +1,4 @@
-//! Serves the audit log of the node that handles the request, or the merged logs of all nodes. A
+//! Serves the merged audit logs of all nodes, or only that of the node that handles the request. A
 //! prefix administrator gets only the entries that the `delegate` policy allows.
 
 use std::collections::BTreeSet;
@@ -30,13 +30,16 @@ const ACCESS: Access = Access::Custom(
 pub fn routes() -> Vec<Route> {
     vec![
         Route::get("/api/v1/audit", read, ACCESS)
-            .summary("Get the audit log of the region that serves the request")
+            .summary("Get the merged audit logs of all nodes")
             .response::<AuditLog>()
             .query_param(
                 "since_seconds",
                 "Maximum age of the events, in seconds (default: one day)",
             )
-            .query_param("all_nodes", "`true` to merge the logs of all nodes"),
+            .query_param(
+                "all_nodes",
+                "`false` to get only the log of the node that serves the request",
+            ),
     ]
 }
 
@@ -44,8 +47,7 @@ pub fn routes() -> Vec<Route> {
 #[serde(deny_unknown_fields)]
 struct Options {
     since_seconds: Option<u64>,
-    #[serde(default)]
-    all_nodes: bool,
+    all_nodes: Option<bool>,
 }
 
 /// Returns the part of the log that the caller may read, or `None` for the whole log.
@@ -77,6 +79,7 @@ async fn read(
     options: QueryParams<Options>,
 ) -> ApiResult<AuditLog> {
     let scope = authorize(&api, &caller)?;
+    caller.confirm_permissions("audit-read").await?;
     let options = parse_query(options, HINT)?;
     let scope = match scope {
         None => None,
@@ -99,7 +102,7 @@ async fn read(
         regions: None,
         gaps: None,
     };
-    match options.all_nodes {
+    match options.all_nodes.unwrap_or(true) {
         true => merge_all_nodes(&api, &query, &mut log).await?,
         false => log.events = query.run(api.login.audit().clone()).await?,
     }
