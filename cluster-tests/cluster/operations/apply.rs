@@ -142,10 +142,13 @@ async fn dump_recreates_the_configuration_and_apply_converges() {
     let placeholder = Regex::new(r"ROADSTEAD_\w+").unwrap();
     let names = placeholder.find_iter(&dumped).map(|found| found.as_str());
     let chat_url = format!("{remote}/never-printed-token");
+    let ci_url = format!("{remote}/hook");
+    assert!(!dumped.contains(&ci_url), "{dumped}");
     let env: Vec<(&str, &str)> = names
         .map(|name| match name {
             "ROADSTEAD_USERS_ADMIN_PASSWORD" => (name, ADMIN_PASSWORD),
             "ROADSTEAD_ROBOTS_BUILDER_SECRET" => (name, ROBOT_SECRET),
+            "ROADSTEAD_WEBHOOKS_CI_URL" => (name, ci_url.as_str()),
             "ROADSTEAD_WEBHOOKS_CHAT_URL" => (name, chat_url.as_str()),
             _ => (name, SECRET),
         })

@@ -21,7 +21,7 @@ pub struct Webhook {
     /// Prefix of the repositories whose events are delivered; `*` for all repositories.
     pub prefix: String,
     /// Event types to deliver: `push`, `delete`, `whole` (an image is fully replicated to a region) or `pullable`
-    /// (a pushed tag has passed the pull policies). If empty, all types except `pullable` are delivered. A new webhook in the
+    /// (a pushed tag has passed the pull policies). If empty, all types except `pullable` are delivered. A webhook in the
     /// `harbor` or `distribution` format gets `push` and `delete` instead of an empty list.
     pub events: Vec<String>,
     /// Payload format: `harbor`, `distribution` or `cloudevents`.
@@ -34,6 +34,9 @@ pub struct Webhook {
     /// Sequence number of the event at which delivery continues.
     pub next_event: u64,
     pub trouble: Option<WebhookTrouble>,
+    /// Whether a restore or recovery has paused deliveries. A replay from `next_event` resumes them.
+    #[serde(default)]
+    pub is_paused: bool,
     /// Number of recorded events that the receiver rejected.
     #[serde(default)]
     pub rejected_events: usize,
@@ -81,7 +84,7 @@ pub struct RejectedEvents {
     pub events: Vec<RejectedEvent>,
 }
 
-/// An event that was skipped because the receiver rejected it three times.
+/// An event that was skipped because the receiver rejected it, and then accepted a later one.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct RejectedEvent {
     /// Sequence number of the event.
@@ -108,11 +111,9 @@ pub struct WebhookDelivery {
     pub error: Option<String>,
 }
 
-/// A segment of a URL path that is at least this long may be a token.
-const MIN_TOKEN_BYTES: usize = 16;
-
-/// Returns whether a webhook's URL looks like a credential, as those of Slack and Flux are.
+/// Returns whether a URL has a path or a query. Either can be a credential, as those of Slack and
+/// Flux are, whatever it looks like.
 pub(crate) fn may_contain_token(url: &str) -> bool {
     let mut segments = url.split('/').skip(3);
-    url.contains('?') || segments.any(|segment| segment.len() >= MIN_TOKEN_BYTES)
+    url.contains('?') || segments.any(|segment| !segment.is_empty())
 }
