@@ -6,11 +6,12 @@ use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::harness::admin::{call, expect_ok};
-use crate::harness::client::Image;
+use crate::harness::client::{Image, sha256};
 use crate::harness::cluster::Cluster;
 use crate::harness::commands::run_line;
 use crate::harness::scanner::pull;
 use crate::harness::wait::eventually;
+use crate::upstreams::{push_to_origin, start_with_upstream};
 
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_spreads_a_blocked_image_or_lifts_its_block_by_accident() {
@@ -165,7 +166,7 @@ async fn every_name_of_an_image_finds_its_pulls_and_each_gap_is_named() {
     let block = format!("image block {id} --reason INC-1 --yes");
     assert!(run_line(&cluster, &block, true).contains("no stored image has"));
     client.push("a/app", "v1", &image).await.unwrap();
-    assert!(run_line(&cluster, "image blocks", false).contains("still served"));
+    run_line(&cluster, &format!("image unblock {id}"), true);
     let pulls = async |name: &str| client.json(&format!("/api/v1/pulls/{name}")).await.unwrap();
     assert!(run_line(&cluster, "image pulls a/app:v1", true).contains("no successful pull"));
     assert!(
@@ -231,4 +232,34 @@ async fn every_name_of_an_image_finds_its_pulls_and_each_gap_is_named() {
         },
     )
     .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_blocked_image_id_covers_later_manifests() {
+    let (origin, _upstream, cluster) = start_with_upstream(1, &[]).await;
+    let client = cluster.client(0);
+    let [stored, unknown] = ["stored", "unknown"].map(Image::small);
+    client.push("a/app", "v1", &stored).await.unwrap();
+    for image in [&stored, &unknown] {
+        let id = &image.blobs[0].0;
+        let block = format!("image block {id} --reason INC-1 --yes");
+        run_line(&cluster, &block, true);
+        let mut repacked = image.clone();
+        repacked.manifest = image.annotated("repacked", "yes").into();
+        repacked.digest = sha256(&repacked.manifest);
+        client.push("b/app", "v2", &repacked).await.unwrap();
+        let cached = &id.hex()[..12];
+        push_to_origin(&origin, "app", cached, &repacked).await;
+        for (repository, tag) in [("b/app", "v2"), ("hub/app", cached)] {
+            let (status, _, body) = pull(&client, repository, tag).await;
+            assert!(
+                status == 403 && body.contains("INC-1"),
+                "{repository}: {body}"
+            );
+        }
+        run_line(&cluster, "image blocks", true);
+        run_line(&cluster, &format!("image unblock {id}"), true);
+        assert_eq!(pull(&client, "b/app", "v2").await.0, 200);
+    }
+    assert_eq!(pull(&client, "a/app", "v1").await.0, 200);
 }

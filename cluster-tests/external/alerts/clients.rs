@@ -29,17 +29,10 @@ enum Break {
     Disk,
     Bucket,
     Upstream,
-    LateImage,
 }
 
 /// Each fault, with the alerts that fire, of which only the last may page, the cause in the metrics, and parts of `status`.
-const CASES: [(Break, &str, &str, [&str; 2]); 10] = [
-    (
-        Break::LateImage,
-        "BlockIneffective",
-        "ineffective_block",
-        ["repeat `roadstead image block`", "pulls yes"],
-    ),
+const CASES: [(Break, &str, &str, [&str; 2]); 9] = [
     (
         Break::Robot,
         "CredentialsRejected",
@@ -158,16 +151,10 @@ async fn check((fault, alerts, cause, texts): (Break, &str, &str, [&str; 2])) {
             bucket = Some((flaky, store));
             Cluster::start_each(&[settings], &[]).await
         }
-        Break::LateImage => Cluster::start_with(1, &[FAST_STATUS]).await,
         _ => Cluster::start(1).await,
     };
     let (mut client, prometheus) = (cluster.client(0), Prometheus::start(&cluster, ""));
     push_signed(&client, "team/app", &artifact("image"), &artifact("bundle")).await;
-    let late = Image::small("late");
-    let block = format!(
-        "image block {} --reason test --yes -o json",
-        late.blobs[0].0
-    );
     match fault {
         Break::Robot => {
             let robot = expect_success(
@@ -214,10 +201,6 @@ async fn check((fault, alerts, cause, texts): (Break, &str, &str, [&str; 2])) {
             if matches!(fault, Break::Renewal) {
                 write_certificate(&cluster, "other.example.com", 9000);
             }
-        }
-        Break::LateImage => {
-            expect_success(&cli(&cluster, &block).await);
-            client.push("team/app", "v1", &late).await.unwrap();
         }
         Break::Witness | Break::StaleLogins => cluster.kill(1),
         Break::Root => {
@@ -300,11 +283,7 @@ async fn check((fault, alerts, cause, texts): (Break, &str, &str, [&str; 2])) {
     for text in texts {
         expect_status(&cluster, text).await;
     }
-    assert_eq!(
-        works().await,
-        matches!(fault, Break::Renewal | Break::LateImage),
-        "{fault:?}"
-    );
+    assert_eq!(works().await, matches!(fault, Break::Renewal), "{fault:?}");
     let ready = reqwest::get(format!("http://{}/readyz", cluster.ops(0)))
         .await
         .unwrap();
@@ -314,11 +293,6 @@ async fn check((fault, alerts, cause, texts): (Break, &str, &str, [&str; 2])) {
             output_text(&cli(&cluster, "risk").await)
                 .contains(&format!("pulls from region r1 fail now ({cause})"))
         );
-    }
-    if matches!(fault, Break::LateImage) {
-        expect_success(&cli(&cluster, &block).await);
-        assert!(!works().await);
-        assert!(!output_text(&cli(&cluster, "status").await).contains("image block"));
     }
     if matches!(fault, Break::Robot) {
         expect_success(&cli(&cluster, "robot extend ci --expires 10d -o json").await);

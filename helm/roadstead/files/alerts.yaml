@@ -104,14 +104,6 @@ alerts:
       summary: A signer's trusted root lacks the authority of a new signature
       description: Newly signed images count as unsigned. Run `roadstead status` as an administrator to see the signer.
       runbook: docs/reference/conditions.md#trusted_root_outdated
-  - alert: RoadsteadBlockIneffective
-    expr: roadstead_serving_problem{cause="ineffective_block"} > 0
-    for: 1m
-    labels: {severity: critical, code: block_ineffective}
-    annotations:
-      summary: An image is served although its ID is blocked
-      description: The image was stored after the block. Run `roadstead image blocks` to see which block to repeat.
-      runbook: docs/reference/conditions.md#block_ineffective
   - alert: RoadsteadUpstreamFailing
     expr: increase(roadstead_upstream_failures_total[3m]) > 0
     for: 4m
@@ -407,7 +399,7 @@ alerts:
     labels: {severity: warning, code: reports_overdue}
     annotations:
       summary: A Kubernetes cluster has stopped reporting the images that it uses
-      description: Images that it has deployed since are not protected from retention. Run `roadstead in-use list` to find the cluster.
+      description: Automatic deletions skip the images that were pushed since its last report. Run `roadstead in-use list` to find the cluster.
       runbook: docs/reference/conditions.md#reports_overdue
   - alert: RoadsteadInUseReportDenied
     expr: roadstead_in_use_reports_denied > 0

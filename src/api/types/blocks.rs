@@ -22,7 +22,7 @@ pub(crate) struct Block {
 
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Blocks {
-    /// The blocked digests that have turned out to be image IDs, and whose images are still served.
+    /// Always empty. Release 0.8.0 listed the blocked image IDs whose images it still served.
     #[serde(default)]
     pub ineffective: Vec<String>,
     /// Newest first.
@@ -50,7 +50,7 @@ pub(crate) struct BlockPreview {
 /// A block that was placed or lifted.
 #[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct BlockChange {
-    /// The manifests whose blocks changed. They differ from `digest` if that is an image ID.
+    /// The digests whose blocks changed. For an image ID, they include its stored manifests.
     #[serde(default)]
     pub manifests: Option<Vec<String>>,
     pub digest: String,

@@ -180,7 +180,7 @@ fn render_block(change: &BlockChange, is_stored: bool) -> String {
     let scope = if is_stored {
         ""
     } else {
-        " as a manifest digest, which no stored image has"
+        " as a manifest digest and an image ID, which no stored image has"
     };
     let mut text = format!("blocked {}{scope}\n", change.digest);
     text += "the block does not reach running containers, node caches, peer mirrors, edge sites, or clients that fall back to an upstream\n";

@@ -415,6 +415,9 @@ impl Repository {
         let is_tagged = !put.tags.is_empty() || matches!(put.reference, Reference::Tag(_));
         if is_tagged && (self.is_transfer || self.import.is_some() || self.copied_from.is_some()) {
             let (digest, manifest) = put.validate()?;
+            if let Some(reason) = self.registry.view().image_id_block(&digest, &put.bytes)? {
+                return Err(Error::Denied(reason));
+            }
             for part in [digest]
                 .into_iter()
                 .chain(manifest.children.into_iter().map(|it| it.digest))

@@ -59,11 +59,12 @@ impl Kind for BlockSpec {
             && !self.lifted
             && view.manifest_record(&digest)?.is_none()
             && view.blob_size(&digest)?.is_some()
+            && view.manifests_with_config(&digest)?.is_empty()
         {
             return Err(invalid(
                 "",
                 format!(
-                    "this is a layer or an image ID, so a block would stop nothing; find its images with `roadstead image find --layer {digest}`"
+                    "this is a layer, so a block would stop nothing; find its images with `roadstead image find --layer {digest}`"
                 ),
             ));
         }

@@ -21,19 +21,20 @@ pub(crate) fn preview(view: &View, digest: &Digest, deadline: Instant) -> io::Re
         digest: digest.to_string(),
         ..BlockPreview::default()
     };
-    if view.manifest_record(digest)?.is_none() {
+    let with_id = view.manifests_with_config(digest)?;
+    if with_id.is_empty() && view.manifest_record(digest)?.is_none() {
         preview.notes.push(match view.blob_size(digest)? {
             Some(_) => format!(
-                "this is the digest of a layer or an image ID, which a block does not cover; find \
+                "this is the digest of a layer, which a block does not cover; find \
                  the images with `roadstead image find --layer {digest}`"
             ),
-            None => "no stored manifest has this digest or image ID; a block covers only a \
-                     manifest digest, and if it is an index, its platforms are covered only once \
-                     it is pushed or requested"
+            None => "no stored manifest has this digest or image ID; if it is an index, its \
+                     platforms are covered only once it is pushed or requested"
                 .to_owned(),
         });
     }
-    let parts = view.block_parts(digest)?;
+    let mut parts = view.block_parts(digest)?;
+    parts.extend(with_id);
     let mut is_complete = Instant::now() < deadline;
     if is_complete {
         // The repositories that are quick to find come first.

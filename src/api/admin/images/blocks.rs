@@ -124,7 +124,7 @@ async fn list(State(api): State<Api>) -> ApiResult<Blocks> {
         None => pending_regions(&api).await?,
     };
     Ok(Json(Blocks {
-        ineffective: api.walk(View::ineffective_blocks).await?,
+        ineffective: Vec::new(),
         blocks,
         isolated_region,
         pending_regions,
@@ -147,7 +147,7 @@ async fn show(State(api): State<Api>, caller: Caller, path: PathParam) -> ApiRes
             all.notes.extend(one.notes);
             all.notes.extend(
                 (manifest != digest).then(|| {
-                    format!("this is an image ID, which stands for the manifest {manifest}")
+                    format!("this is an image ID, which stands for the manifest {manifest} and any later one")
                 }),
             );
         }
@@ -181,12 +181,15 @@ async fn block(
     path: PathParam,
     Body(request): Body<NewBlock>,
 ) -> ApiResult<BlockChange> {
-    let (digest, manifests) = digests_of(&api, &caller, path).await?;
+    let (digest, mut manifests) = digests_of(&api, &caller, path).await?;
+    // The block of an image ID covers later manifests. The stored ones get their own blocks too,
+    // because release 0.8.0 enforces only those.
+    let is_image_id = manifests.insert(digest.clone());
     let mut changed = Vec::new();
     for manifest in &manifests {
         let mut edit = open(&api, &caller, manifest).await?;
-        // Blocking an image ID keeps the reason of a manifest that is already blocked.
-        if *manifest != digest && edit.old.is_some() {
+        // Blocking an image ID keeps the reasons of existing blocks.
+        if is_image_id && edit.old.is_some() {
             continue;
         }
         changed.push(manifest.to_string());
@@ -205,7 +208,7 @@ async fn unblock(
     path: PathParam,
 ) -> ApiResult<WithEffects<BlockChange>> {
     let (digest, mut manifests) = digests_of(&api, &caller, path).await?;
-    // An earlier release stored a block under an image ID.
+    // An image ID has a block of its own.
     manifests.insert(digest.clone());
     let (mut edits, mut changed) = (Vec::new(), Vec::new());
     for manifest in &manifests {

@@ -1,7 +1,12 @@
 //! Queries for blocked digests.
+//!
+//! A block covers a manifest by its digest, by an index above it, or by its image ID. The ID is
+//! compared on each read, so that its block covers manifests that are stored later.
 
 use std::collections::BTreeSet;
 use std::io;
+
+use serde::Deserialize;
 
 use crate::db::decode::decode_json;
 use crate::model::oci::Digest;
@@ -11,6 +16,20 @@ use crate::state::machine::images::blocks::BlockRecord;
 use crate::state::query::view::View;
 
 const MAX_MANIFESTS_PER_ID: usize = 1000;
+
+/// Returns the digest of a manifest's config, which is the ID of its image.
+fn image_id(manifest: &[u8]) -> Option<Digest> {
+    #[derive(Deserialize)]
+    struct Image {
+        config: Config,
+    }
+    #[derive(Deserialize)]
+    struct Config {
+        digest: String,
+    }
+    let image: Image = serde_json::from_slice(manifest).ok()?;
+    image.config.digest.parse().ok()
+}
 
 impl View {
     /// Returns the SHA-256 digest of the only manifest or blob that starts with `hex`, or `hex` if it is whole.
@@ -56,20 +75,6 @@ impl View {
         blocks.collect()
     }
 
-    /// Returns the blocks of image IDs that were unknown at the time, unless their manifests are blocked too.
-    pub(crate) fn ineffective_blocks(&self) -> io::Result<Vec<String>> {
-        let mut found = Vec::new();
-        for (id, _) in self.blocks()? {
-            for manifest in self.manifests_with_config(&keys::valid(id.parse().ok())?)? {
-                if self.manifest_block(&manifest)?.is_none() {
-                    found.push(id);
-                    break;
-                }
-            }
-        }
-        Ok(found)
-    }
-
     pub(crate) fn block(&self, digest: &Digest) -> io::Result<Option<BlockRecord>> {
         self.dry_run(|apply| apply.block(digest))
     }
@@ -94,7 +99,11 @@ impl View {
             .digest_page(&keys::blocks_covering(manifest), None, 1)?
             .pop()
         else {
-            return Ok(None);
+            if !self.tree.has_prefix(keys::BLOCKED_PARTS)? {
+                return Ok(None);
+            }
+            let bytes = self.tree.get(&keys::manifest_bytes(manifest))?;
+            return self.image_id_block(manifest, &bytes.unwrap_or_default());
         };
         let reason = self.block(&blocked)?.unwrap_or_default().reason;
         let index = if blocked == *manifest {
@@ -103,6 +112,25 @@ impl View {
             format!(", as part of {blocked}")
         };
         Ok(Some(format!("{manifest}{BLOCKED}{index}: {reason}")))
+    }
+
+    /// Returns the message for clients if the image ID in `bytes` is blocked. They are the content of
+    /// `manifest`, which need not be stored.
+    pub(crate) fn image_id_block(
+        &self,
+        manifest: &Digest,
+        bytes: &[u8],
+    ) -> io::Result<Option<String>> {
+        let Some(id) = image_id(bytes) else {
+            return Ok(None);
+        };
+        let block = self.json::<BlockRecord>(&keys::block(&id))?;
+        Ok(block.map(|block| {
+            format!(
+                "{manifest}{BLOCKED}, by its image ID {id}: {}",
+                block.reason
+            )
+        }))
     }
 
     /// Returns the message for clients if a block covers `image` or one of its platforms.
