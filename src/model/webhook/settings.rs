@@ -9,6 +9,8 @@ use crate::model::secret::is_encrypted;
 use crate::model::validation::{check_name, is_http_url, is_printable_ascii};
 
 const MAX_SECRET_LEN: usize = 2048;
+/// The default event types of the formats in which `whole` looks like a push.
+const DEFAULT_KINDS: [Kind; 2] = [Kind::Push, Kind::Delete];
 
 /// The reason why a webhook's settings are invalid.
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -132,6 +134,21 @@ impl Webhook {
         by_default || self.kinds.contains(&kind)
     }
 
+    /// Returns whether the webhook gets `whole` events that look like pushes without having named
+    /// them. Releases up to 0.7.0 stored such webhooks.
+    pub(crate) fn repeats_pushes_by_default(&self) -> bool {
+        self.kinds.is_empty() && self.format != Format::CloudEvents
+    }
+
+    /// Gives a webhook that names no event types those of a new webhook.
+    pub(crate) fn with_default_events(mut self) -> Webhook {
+        if self.repeats_pushes_by_default() {
+            self.kinds = DEFAULT_KINDS.into();
+            self.settings.events = default_events(self.format.as_str(), None);
+        }
+        self
+    }
+
     /// Returns the part of the URL that may be logged. Receivers such as Flux have a secret path.
     pub(crate) fn origin(&self) -> String {
         origin::origin(&self.settings.url).unwrap_or_default()
@@ -142,14 +159,14 @@ impl Webhook {
 /// replaces.
 ///
 /// Only CloudEvents can tell `whole` from a push, so the other formats leave it out, unless `old`
-/// already sends it in such a format by default.
+/// still sends it in such a format by default, because the upgrade is not finalized.
 pub(crate) fn default_events(format: &str, old: Option<&WebhookRecord>) -> Vec<String> {
     let shows_whole_as_push = |format: &str| format != Format::CloudEvents.as_str();
     let is_kept = old.is_some_and(|old| old.events.is_empty() && shows_whole_as_push(&old.format));
     if is_kept || !shows_whole_as_push(format) {
         return Vec::new();
     }
-    Vec::from([Kind::Push, Kind::Delete].map(|kind| kind.as_str().to_owned()))
+    Vec::from(DEFAULT_KINDS.map(|kind| kind.as_str().to_owned()))
 }
 
 pub(crate) fn subscribes_to_pullable(settings: &WebhookRecord) -> bool {

@@ -434,3 +434,34 @@ fn an_upgrade_makes_the_erasure_pending() {
         u64::MAX
     );
 }
+
+#[test]
+fn a_stored_webhook_without_event_types_gets_whole_only_until_the_upgrade_is_finalized() {
+    let safe = crate::state::machine::version::VERSION_WITH_SAFE_DEFAULTS;
+    let whole = pb::EventRecord {
+        kind: "whole".to_owned(),
+        repository: "a/b".to_owned(),
+        ..Default::default()
+    };
+    for (version, format, events, gets_whole) in [
+        (safe - 1, "harbor", &[][..], true),
+        (safe, "harbor", &[], false),
+        (safe, "distribution", &[], false),
+        (safe, "cloudevents", &[], true),
+        (safe, "harbor", &["push", "whole"], true),
+    ] {
+        let mut replica = Replica::with_version(version);
+        let mut body = subscribed("ci", events);
+        if let Body::PutWebhook(put) = &mut body {
+            put.webhook.as_mut().unwrap().format = format.to_owned();
+        }
+        assert!(is_done(&replica.propose(1, body)));
+        let view = replica.view();
+        let listed = view.webhooks().unwrap().remove(0);
+        for webhook in [listed, view.webhook("ci").unwrap().unwrap()] {
+            assert_eq!(webhook.wants(&whole), gets_whole, "{version} {format}");
+            assert_eq!(webhook.repeats_pushes_by_default(), version < safe);
+            assert_eq!(webhook.settings.events == ["push", "delete"], !gets_whole);
+        }
+    }
+}

@@ -15,11 +15,22 @@ use crate::state::query::view::View;
 
 impl View {
     pub fn webhooks(&self) -> io::Result<Vec<Webhook>> {
-        self.objects(keys::WEBHOOKS, Webhook::from_record)
+        let stored = self.objects(keys::WEBHOOKS, Webhook::from_record)?;
+        let stored = stored.into_iter();
+        stored.map(|hook| self.effective_webhook(hook)).collect()
     }
 
     pub fn webhook(&self, name: &str) -> io::Result<Option<Webhook>> {
-        self.object(keys::WEBHOOKS, name, Webhook::from_record)
+        let stored = self.object(keys::WEBHOOKS, name, Webhook::from_record)?;
+        stored.map(|hook| self.effective_webhook(hook)).transpose()
+    }
+
+    /// Resolves an empty list of event types, whose meaning depends on the cluster version.
+    fn effective_webhook(&self, stored: Webhook) -> io::Result<Webhook> {
+        Ok(match self.has_safe_defaults()? {
+            true => stored.with_default_events(),
+            false => stored,
+        })
     }
 
     /// Returns the range of stored event numbers.
