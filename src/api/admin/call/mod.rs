@@ -1,6 +1,7 @@
 //! Code shared by all admin API handlers: authentication, request parsing, error responses, image
 //! and node lookup, and route declaration. Resource modules depend on this one, not on each other.
 
+mod absent;
 mod api;
 mod body;
 mod caller;

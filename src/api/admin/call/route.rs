@@ -3,6 +3,8 @@
 //! Each resource module lists its routes in a `routes` function. The router and the OpenAPI
 //! document are both built from those lists, so they cannot disagree.
 
+use std::io;
+
 use axum::extract::{FromRequestParts, Path, Request, State};
 use axum::handler::Handler;
 use axum::middleware::{Next, from_fn_with_state};
@@ -12,6 +14,7 @@ use schemars::generate::SchemaSettings;
 use schemars::{JsonSchema, Schema, SchemaGenerator};
 use serde_json::{Value, json};
 
+use crate::api::admin::call::absent::{Named, check_absent};
 use crate::api::admin::call::api::Api;
 use crate::api::admin::call::caller::Caller;
 use crate::api::admin::call::effects::authorize;
@@ -22,6 +25,7 @@ use crate::api::admin::call::image::{
 use crate::model::access::{Effect, Pattern};
 use crate::model::oci::RepositoryName;
 use crate::model::policy::Prefix;
+use crate::state::View;
 
 // Descriptions of path parameters that several modules share.
 pub const IMAGE_PARAM: &str = "`REPOSITORY:TAG` or `REPOSITORY@DIGEST`, with slashes unescaped";
@@ -148,6 +152,8 @@ pub struct Route {
     /// OpenAPI parameter objects.
     parameters: Vec<Value>,
     extra_errors: &'static [u16],
+    /// The kind of object that the route adds, if it supports `If-None-Match: *`.
+    adds: Option<Named>,
 }
 
 impl Route {
@@ -167,6 +173,7 @@ impl Route {
             body: None,
             parameters: Vec::new(),
             extra_errors: &[],
+            adds: None,
         }
     }
 
@@ -204,11 +211,32 @@ impl Route {
 
     /// Returns the handler behind the check of the route's permission.
     pub(crate) fn into_service(self, api: &Api) -> MethodRouter<Api> {
+        let service = match self.adds {
+            Some(kind) => {
+                let check = from_fn_with_state((api.clone(), kind), check_absent);
+                self.service.route_layer(check)
+            }
+            None => self.service,
+        };
         if self.access == Access::Anyone {
-            return self.service;
+            return service;
         }
         let check = from_fn_with_state((api.clone(), self.access), check_access);
-        self.service.route_layer(check)
+        service.route_layer(check)
+    }
+
+    /// Makes the route refuse a request with `If-None-Match: *` if its `noun` already `exists`.
+    pub(crate) fn adds(
+        mut self,
+        noun: &'static str,
+        exists: fn(&View, &str) -> io::Result<bool>,
+    ) -> Route {
+        self.adds = Some(Named { noun, exists });
+        self.parameters.push(json!({
+            "name": "If-None-Match", "in": "header", "required": false, "schema": {"type": "string"},
+            "description": format!("`*` to fail if the {noun} exists, instead of updating it"),
+        }));
+        self
     }
 
     /// Sets the one-line description of the route.
@@ -279,6 +307,7 @@ impl Route {
         if self.method != "get" {
             statuses.push(503);
         }
+        statuses.extend(self.adds.map(|_| 412));
         statuses.extend(self.extra_errors);
         statuses.sort_unstable();
         statuses.dedup();
