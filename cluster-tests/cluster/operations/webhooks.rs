@@ -37,6 +37,8 @@ struct ReceiverState {
     failure: Option<(StatusCode, &'static str)>,
     /// Statuses of the next responses, which take precedence over `failure`.
     script: VecDeque<StatusCode>,
+    /// The tags whose CloudEvents are rejected with HTTP 422.
+    unsupported: Vec<&'static str>,
     /// The time of each rejected request.
     rejected_at: Vec<Instant>,
     bodies: Vec<Value>,
@@ -104,7 +106,10 @@ async fn handle_event(
     body: Bytes,
 ) -> Result<(), (StatusCode, &'static str)> {
     let mut state = receiver.state();
+    let tag = serde_json::from_slice::<Value>(&body).unwrap()["data"]["tag"].clone();
+    let is_unsupported = state.unsupported.iter().any(|rejected| tag == *rejected);
     let scripted = state.script.pop_front();
+    let scripted = scripted.or(is_unsupported.then_some(StatusCode::UNPROCESSABLE_ENTITY));
     let scripted = scripted.map(|status| (status, "unsupported\x1b event"));
     if let Some(refusal) = scripted.or(state.failure) {
         state.rejected_at.push(Instant::now());
@@ -300,12 +305,23 @@ async fn a_rejected_event_is_recorded_skipped_and_can_be_replayed() {
     let cluster = Cluster::start(1).await;
     let (client, receiver) = (cluster.client(0), Receiver::start().await);
     add_webhook(&client, "ci", &receiver, json!({"events": ["push"]})).await;
-    receiver.respond_with(&[400, 413, 422, 400, 400, 400]);
-    for tag in ["v1", "v2", "v3"] {
+    receiver.respond_with(&[400, 413]);
+    receiver.state().unsupported = vec!["v1", "v2"];
+    for tag in ["v1", "v2"] {
         push(&client, "app", tag).await;
     }
-    receiver.wait_for(1).await;
+    eventually("both events are rejected", LONG_WAIT, || async {
+        (receiver.state().rejected_at.len() >= 4).then_some(())
+    })
+    .await;
+    assert_eq!(get(&client, "/ci").await["rejected_events"], 0);
+    push(&client, "app", "v3").await;
+    eventually("the delivery is recorded", LONG_WAIT, || async {
+        (get(&client, "/ci").await["next_event"] == 4).then_some(())
+    })
+    .await;
     assert_eq!(receiver.events(), ["pushed app:v3"]);
+    receiver.state().unsupported.clear();
     let (_, list) = webhook(&cluster, &["list"]).await;
     assert!(list.contains("ci: rejected events: 2"), "{list}");
     let (_, list) = webhook(&cluster, &["rejected", "ci"]).await;
@@ -328,6 +344,41 @@ async fn a_rejected_event_is_recorded_skipped_and_can_be_replayed() {
     assert!(webhook(&cluster, &["replay", "ci", "--from", "2"]).await.0);
     receiver.wait_for(4).await;
     assert_eq!(receiver.events()[2..], ["pushed app:v2", "pushed app:v3"]);
+    assert_eq!(get(&client, "/ci").await["rejected_events"], 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_receiver_that_rejects_everything_for_a_while_loses_no_event() {
+    let cluster = Cluster::start(1).await;
+    let (client, receiver) = (cluster.client(0), Receiver::start().await);
+    add_webhook(&client, "ci", &receiver, json!({"events": ["push"]})).await;
+    receiver.state().failure = Some((StatusCode::BAD_REQUEST, "wrong token"));
+    let tags = ["v1", "v2", "v3"];
+    for tag in tags {
+        push(&client, "app", tag).await;
+    }
+    eventually("every event is rejected", LONG_WAIT, || async {
+        let is_recorded = get(&client, "/ci").await["trouble"]["tries"].as_u64()? >= 3;
+        (is_recorded && receiver.state().rejected_at.len() >= 5).then_some(())
+    })
+    .await;
+    let (_, list) = webhook(&cluster, &["list"]).await;
+    assert!(
+        list.contains("failing") && !list.contains("/hook"),
+        "{list}"
+    );
+    // The first event always comes first after a backoff.
+    eventually("the receiver is between two rounds", LONG_WAIT, || async {
+        let mut state = receiver.state();
+        let is_idle = state.rejected_at.last()?.elapsed() > Duration::from_secs(3);
+        is_idle.then(|| state.failure = None)
+    })
+    .await;
+    receiver.wait_for(3).await;
+    assert_eq!(
+        receiver.events(),
+        tags.map(|tag| format!("pushed app:{tag}"))
+    );
     assert_eq!(get(&client, "/ci").await["rejected_events"], 0);
 }
 
@@ -473,7 +524,7 @@ async fn a_tag_is_announced_once_when_the_policies_admit_it_even_after_a_failove
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn restoring_a_backup_twice_delivers_pending_events_and_reuses_no_number() {
+async fn restored_webhook_is_paused_skips_old_events_and_reuses_no_number() {
     let mut cluster = Cluster::start(1).await;
     let receiver = Receiver::start().await;
     receiver.state().failure = Some((StatusCode::BAD_GATEWAY, ""));
@@ -504,9 +555,33 @@ async fn restoring_a_backup_twice_delivers_pending_events_and_reuses_no_number()
         assert!(restored.status.success(), "{}", output_text(&restored));
         cluster.run(0);
         cluster.wait_ready(LONG_WAIT).await;
+        let resume = "roadstead webhook resume ci";
+        assert!(output_text(&restored).contains(resume), "{restored:?}");
         push(&cluster.client(0), "app", tag).await;
-        receiver.wait_for(2).await;
-        let expected = ["pending", tag].map(|tag| format!("pushed app:{tag}"));
+        let status = cluster.status(0).await.unwrap().to_string();
+        assert!(status.contains("paused_by_restore"), "{status}");
+        // An update, such as an unattended `apply`, does not end the pause.
+        let settings = json!({"events": ["push"], "prefix": "app"});
+        add_webhook(&cluster.client(0), "ci", &receiver, settings).await;
+        let list = get(&cluster.client(0), "").await;
+        assert_eq!(list["webhooks"][0]["is_paused"], true, "{list}");
+        assert!(receiver.events().is_empty());
+
+        // The old cluster may have delivered the pending event, so only a replay sends it.
+        let oldest = list["first_event"].to_string();
+        let (command, expected) = match tag {
+            "first" => (vec!["resume", "ci"], vec![tag]),
+            _ => (
+                vec!["replay", "ci", "--from", &oldest],
+                vec!["pending", tag],
+            ),
+        };
+        let args = [&["webhook", "-o", "json"], &command[..]].concat();
+        expect_success(&roadstead(&cluster, &args));
+        receiver.wait_for(expected.len()).await;
+        let status = cluster.status(0).await.unwrap().to_string();
+        assert!(!status.contains("paused_by_restore"), "{status}");
+        let expected = Vec::from_iter(expected.iter().map(|tag| format!("pushed app:{tag}")));
         assert_eq!(receiver.events(), expected);
         for body in &receiver.state().bodies {
             let number: u64 = body["id"].as_str().unwrap().parse().unwrap();

@@ -1,13 +1,15 @@
 //! Delivers one webhook's events in order. The delivery position and the failure counts are
 //! replicated, so a new leader resumes where the old one stopped.
 //!
-//! Invariant: no later event is sent until the receiver has accepted the current one or its
-//! rejection is recorded. An event that was accepted just before a failover is sent again with the
-//! same number.
+//! Invariant: an event is skipped only after the receiver has rejected it and accepted a later one,
+//! so a receiver that rejects everything, as Flux does with a wrong token, loses nothing. An event
+//! that was accepted just before a failover is sent again with the same number.
 //!
-//! A *rejection* is a response that refuses the payload itself (HTTP 400, 413 or 422). The
-//! `NoteDelivery` command stores the position, and a `Trouble` record of the failed attempts.
+//! A *rejection* is a response that refuses the payload itself (HTTP 400, 413 or 422). Every other
+//! failure holds back all later events. The `NoteDelivery` command stores the position, and a
+//! `Trouble` record of the failed attempts.
 
+use std::collections::VecDeque;
 use std::io;
 use std::time::Duration;
 
@@ -25,8 +27,13 @@ use crate::util::backoff::Backoff;
 use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;
 
-/// The number of rejections after which an event is skipped.
+/// The number of rejections of an event after which later events are tried.
 const MAX_REJECTIONS: u32 = 3;
+/// The most later events that are tried again after each backoff. A receiver that recovers in the
+/// middle of them loses the earlier ones, so a longer backlog is tried only once.
+const MAX_RETRIED_LATER_EVENTS: usize = 10;
+/// The number of skipped events whose rejection is recorded. The state keeps no more.
+const MAX_RECORDED_REJECTIONS: usize = 100;
 const FIRST_RETRY_DELAY: Duration = Duration::from_secs(1);
 const MAX_RETRY_DELAY: Duration = Duration::from_secs(300);
 /// The wait after the replicated state could not be read or written.
@@ -54,7 +61,7 @@ pub(super) fn spawn(metadata: &Metadata, tasks: &Tasks, webhook: Webhook) -> Dro
                     failure: webhook.settings.trouble.clone(),
                 },
                 updates,
-                skipped_previous: false,
+                later: LaterEvents::default(),
             };
             tokio::select! {
                 () = sender.run() => {}
@@ -73,12 +80,13 @@ struct Progress {
     failure: Option<pb::Trouble>,
 }
 
-impl Progress {
-    fn move_to(&mut self, next: u64) {
-        if next != self.next {
-            (self.next, self.failure) = (next, None);
-        }
-    }
+/// The events after the current one that the receiver has also rejected.
+#[derive(Default)]
+struct LaterEvents {
+    /// The number from which events have not been tried.
+    untried: u64,
+    /// The newest rejections, oldest first.
+    rejected: VecDeque<(u64, pb::Trouble)>,
 }
 
 struct Sender<'a> {
@@ -87,8 +95,7 @@ struct Sender<'a> {
     endpoint: Endpoint<'a>,
     progress: Progress,
     updates: watch::Sender<Progress>,
-    /// The previous event was rejected and skipped.
-    skipped_previous: bool,
+    later: LaterEvents,
 }
 
 impl Sender<'_> {
@@ -109,29 +116,46 @@ impl Sender<'_> {
         }
     }
 
-    /// Makes at most one delivery attempt. Returns the delay before the next step, or `None` if no
+    /// Tries to deliver the next event. Returns the delay before the next step, or `None` if no
     /// event is waiting.
     async fn step(&mut self) -> Result<Option<Duration>, consensus::Error> {
-        let view = self.metadata.view();
-        let stored = view.event_range()?;
-        let start = self.progress.next.max(stored.start);
-        let end = stored.end.min(start + MAX_SEARCHED_EVENTS);
-        for number in start..end {
-            if let Some(event) = view.event(number)?
-                && self.webhook.wants(&event)
-                && let Some(payload) = view.webhook_payload(self.webhook, number, &event)?
-            {
-                self.progress.move_to(number);
-                return self.deliver(number, &payload).await.map(Some);
+        // The failing event may have expired, or may no longer pass the filter.
+        let was_failing = self.progress.failure.is_some();
+        let (number, payload) = self.find_event(self.progress.next).await?;
+        if number != self.progress.next {
+            self.move_to(number);
+            if was_failing {
+                self.updates.send_replace(self.progress.clone());
             }
         }
-        // The failing event has expired or no longer passes the filter.
-        let was_failing = self.progress.failure.is_some();
-        self.progress.move_to(end);
-        if was_failing {
-            self.updates.send_replace(self.progress.clone());
+        match payload {
+            Some(payload) => self.deliver(number, &payload).await.map(Some),
+            None => Ok(None),
         }
-        Ok((end < stored.end).then_some(Duration::ZERO))
+    }
+
+    /// Returns the number and payload of the first event from `from` on that the webhook wants.
+    /// Without one, returns the number of the next future event.
+    async fn find_event(&self, mut from: u64) -> io::Result<(u64, Option<RequestBody>)> {
+        loop {
+            let view = self.metadata.view();
+            let stored = view.event_range()?;
+            let start = from.max(stored.start);
+            let end = stored.end.min(start + MAX_SEARCHED_EVENTS);
+            for number in start..end {
+                if let Some(event) = view.event(number)?
+                    && self.webhook.wants(&event)
+                    && let Some(payload) = view.webhook_payload(self.webhook, number, &event)?
+                {
+                    return Ok((number, Some(payload)));
+                }
+            }
+            if end == stored.end {
+                return Ok((end, None));
+            }
+            from = end;
+            tokio::task::yield_now().await;
+        }
     }
 
     /// Returns false if another node may be the leader, or if the webhook has changed and this
@@ -155,8 +179,7 @@ impl Sender<'_> {
         let name = &self.webhook.name;
         let attempt = self.endpoint.post(number, payload).await;
         let Some(error) = attempt.error() else {
-            self.advance(number, false);
-            clear_rejection(self.metadata, name, number).await;
+            self.advance_past(number).await;
             return Ok(Duration::ZERO);
         };
         let is_rejection = attempt.is_rejection();
@@ -168,17 +191,6 @@ impl Sender<'_> {
             at_ms: self.metadata.wall_ms(),
         };
         self.progress.failure = Some(failure.clone());
-        if is_rejection && failure.rejections >= MAX_REJECTIONS {
-            self.record_rejection(number, failure).await?;
-            tracing::warn!(
-                webhook = name,
-                event = number,
-                error = attempt.summary(),
-                "failed to deliver a webhook event; skipped it because the receiver rejects it"
-            );
-            self.advance(number, true);
-            return Ok(Duration::ZERO);
-        }
         tracing::warn!(
             webhook = name,
             event = number,
@@ -187,36 +199,114 @@ impl Sender<'_> {
             "failed to deliver a webhook event; will retry"
         );
         self.updates.send_replace(self.progress.clone());
-        Ok(retry_delay(&failure, is_rejection, self.skipped_previous))
+        let delay = retry_delay(&failure, is_rejection);
+        if is_rejection && failure.rejections >= MAX_REJECTIONS {
+            return Ok(self.try_later_events(number, failure, delay).await?);
+        }
+        Ok(delay)
     }
 
-    fn advance(&mut self, number: u64, skipped: bool) {
-        self.skipped_previous = skipped;
-        self.progress.move_to(number + 1);
+    /// Sends the events after the rejected event `number` until the receiver accepts one, and then
+    /// skips those before it. Returns the delay before the next step.
+    async fn try_later_events(
+        &mut self,
+        number: u64,
+        failure: pb::Trouble,
+        delay: Duration,
+    ) -> io::Result<Duration> {
+        self.later.untried = self.later.untried.max(number + 1);
+        while let (later, Some(payload)) = self.find_event(self.later.untried).await? {
+            if !self.may_send()? {
+                return Ok(STATE_RETRY_DELAY);
+            }
+            let attempt = self.endpoint.post(later, &payload).await;
+            let Some(answer) = attempt.error() else {
+                self.skip(number, failure).await;
+                for (skipped, failure) in std::mem::take(&mut self.later.rejected) {
+                    self.skip(skipped, failure).await;
+                }
+                self.advance_past(later).await;
+                return Ok(Duration::ZERO);
+            };
+            if !attempt.is_rejection() {
+                return Ok(delay);
+            }
+            if self.later.rejected.len() == MAX_RECORDED_REJECTIONS {
+                self.later.rejected.pop_front();
+            }
+            let rejection = pb::Trouble {
+                answer,
+                at_ms: self.metadata.wall_ms(),
+                ..pb::Trouble::default()
+            };
+            self.later.rejected.push_back((later, rejection));
+            self.later.untried = later + 1;
+        }
+        // A new event ends the backoff, so that a rejected deletion does not delay the next push.
+        tokio::time::sleep(FIRST_RETRY_DELAY).await;
+        match tokio::time::timeout(delay, self.wait_for_event(self.later.untried)).await {
+            Ok(arrived) => arrived?,
+            Err(_) if self.later.rejected.len() <= MAX_RETRIED_LATER_EVENTS => {
+                self.later = LaterEvents::default();
+            }
+            Err(_) => {}
+        }
+        Ok(Duration::ZERO)
+    }
+
+    /// Waits for an event from `from` on that the webhook wants, or for the node to stop.
+    async fn wait_for_event(&self, mut from: u64) -> io::Result<()> {
+        let mut applied = self.metadata.applied();
+        loop {
+            applied.borrow_and_update();
+            let (next, payload) = self.find_event(from).await?;
+            if payload.is_some() || applied.changed().await.is_err() {
+                return Ok(());
+            }
+            from = next;
+        }
+    }
+
+    fn move_to(&mut self, next: u64) {
+        self.progress = Progress {
+            next,
+            failure: None,
+        };
+        self.later = LaterEvents::default();
+    }
+
+    /// Records that the receiver has accepted event `number`.
+    async fn advance_past(&mut self, number: u64) {
+        self.move_to(number + 1);
         self.updates.send_replace(self.progress.clone());
+        clear_rejection(self.metadata, &self.webhook.name, number).await;
     }
 
-    async fn record_rejection(
-        &self,
-        event: u64,
-        last: pb::Trouble,
-    ) -> Result<(), consensus::Error> {
+    /// Records the rejection of an event, and moves the stored position past it. Retries until that
+    /// succeeds, because the event must not be sent after the later one that was accepted.
+    async fn skip(&self, event: u64, last: pb::Trouble) {
+        let name = &self.webhook.name;
         let reject = Body::RejectEvent(pb::RejectEvent {
-            name: self.webhook.name.clone(),
+            name: name.clone(),
             event,
             replay: self.webhook.settings.replay,
             response: last.answer,
             at_ms: last.at_ms,
         });
-        submit(self.metadata, reject).await.map(drop)
+        while let Err(error) = submit(self.metadata, reject.clone()).await {
+            tracing::warn!(webhook = name, event, %error, "failed to record a rejected webhook event; will retry");
+            tokio::time::sleep(STATE_RETRY_DELAY).await;
+        }
+        tracing::warn!(
+            webhook = name,
+            event,
+            "failed to deliver a webhook event; skipped it because the receiver rejects it and accepts a later one"
+        );
     }
 }
 
-fn retry_delay(failure: &pb::Trouble, is_rejection: bool, skipped_previous: bool) -> Duration {
+fn retry_delay(failure: &pb::Trouble, is_rejection: bool) -> Duration {
     let failures = match is_rejection {
-        // A retention run can emit thousands of events that are all rejected. A backoff for each
-        // one would delay later push events by hours.
-        true if skipped_previous => return Duration::ZERO,
         true => failure.rejections,
         false => u32::try_from(failure.tries).unwrap_or(u32::MAX),
     };
@@ -267,24 +357,23 @@ pub(crate) async fn clear_rejection(metadata: &Metadata, name: &str, number: u64
 mod tests {
     use super::*;
 
-    fn delay(tries: u64, rejections: u32, is_rejection: bool, skipped_previous: bool) -> u64 {
+    fn delay(tries: u64, rejections: u32, is_rejection: bool) -> u64 {
         let failure = pb::Trouble {
             tries,
             rejections,
             ..pb::Trouble::default()
         };
-        retry_delay(&failure, is_rejection, skipped_previous).as_secs()
+        retry_delay(&failure, is_rejection).as_secs()
     }
 
     #[test]
     fn retry_delays_grow_to_five_minutes() {
-        let delays = [1, 2, 3, 9, 10, 1000].map(|tries| delay(tries, 0, false, true));
+        let delays = [1, 2, 3, 9, 10, 1000].map(|tries| delay(tries, 0, false));
         assert_eq!(delays, [1, 2, 4, 256, 300, 300]);
     }
 
     #[test]
     fn rejections_are_retried_quickly() {
-        assert_eq!(delay(20, 2, true, false), 2);
-        assert_eq!(delay(1, 1, true, true), 0);
+        assert_eq!(delay(20, 2, true), 2);
     }
 }
