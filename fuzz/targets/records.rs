@@ -59,7 +59,7 @@ const RECORDS: &[fn(&[u8])] = records! {
     UsedRecord RaiseVersion Drain Resume Remove Forget SetRole Release Met Pushed PreferLeader TakeOver
     PauseCollection ForgetBlobs ExpireUntagged Untagged CollectionPause ScrubRecord ScrubPass ScrubFinding
     StartMaintenance EndMaintenance MaintenanceRecord DrillRecord PlaceRegion Place Pulled Pull CollectPulls PullsReported PullCoverageRecord
-    PutUpstream RemoveUpstream CheckedTag PulledManifest NoteAllowance Allowance UpstreamRecord Pin
+    PutUpstream RemoveUpstream CheckedTag NoteSighting SightingsRecord Sighting PulledManifest NoteAllowance Allowance UpstreamRecord Pin
     Import MigrateProvenance RecordSync SyncedTag DeleteImages DeleteStep ForgetHistory EcrAuth
     Restore TagMove EmptyBin Binned ExpireTags DueTag SetHold NoteTransfer RecordBackup TransferRecord CountUsage BinnedRecord HoldRecord UsageRecord UsageWalkRecord
     PutProvider RemoveProvider SignIn LinkAccount PutWebhook RemoveWebhook NoteDelivery Trouble AnnounceWhole ForgetEvents PutScanner RemoveScanner NoteVerdict ScannerRecord VerdictRecord FindingsRecord Finding

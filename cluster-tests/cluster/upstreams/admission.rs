@@ -77,7 +77,7 @@ async fn caches_only_images_signed_by_trusted_key() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn min_age_delays_new_images() {
-    let (upstream, proxy, mut cluster) = start_with_upstream(1, &["--tag-age", "1s"]).await;
+    let (upstream, _proxy, mut cluster) = start_with_upstream(1, &["--tag-age", "1s"]).await;
     set(&cluster, 0, &["set", "hub", "min-age=2h"]);
     let image_created_at = |at: &str, salt: u64| {
         let config = json!({"architecture": "amd64", "os": "linux", "created": at});
@@ -96,30 +96,78 @@ async fn min_age_delays_new_images() {
     pull(&client, "hub/team/app", "old", &old).await;
 
     push_to_origin(&upstream, "team/app", "old", &new).await;
-    // A second revalidation proves that the result of the first one was recorded.
-    let revalidations = || proxy.count_requests("HEAD /v2/team/app/manifests/old");
-    let before = revalidations();
-    eventually("the tag is revalidated twice", TIMEOUT, || async {
-        pull(&client, "hub/team/app", "old", &old).await;
-        let response = client.manifest("hub/team/app", "old").await.ok()?;
-        assert!(
-            !response.headers().contains_key("warning"),
-            "waiting for the minimum age causes no warning"
-        );
-        (revalidations() >= before + 2).then_some(())
-    })
-    .await;
-    cluster.stop(0);
-    cluster.set_env("ROADSTEAD_TEST__CLOCK_AHEAD", "7300");
-    cluster.run(0);
-    cluster.wait_ready(TIMEOUT).await;
-    let client = cluster.client(0);
+    wait_until_held_back(&client, "old").await;
+    pull(&client, "hub/team/app", "old", &old).await;
+
+    // A date that is missing, or fixed by a reproducible build, counts from the first pull.
+    let undated = [
+        ("none", Image::small("undated")),
+        ("epoch", image_created_at("1970-01-01T00:00:00Z", 3)),
+        ("buildpack", image_created_at("1980-01-01T00:00:01Z", 4)),
+        ("future", image_created_at("2999-01-01T00:00:00Z", 5)),
+    ];
+    for (tag, image) in &undated {
+        push_to_origin(&upstream, "team/app", tag, image).await;
+        let body = assert_denied(&client, tag).await;
+        assert!(body.contains("no plausible creation date"), "{body}");
+    }
+    let client = advance_clock(&mut cluster, 7300).await;
     eventually(
         "the new image is served two hours later",
         TIMEOUT,
         || async { client.pull("hub/team/app", "old", &new).await.ok() },
     )
     .await;
+    for (tag, image) in &undated {
+        pull(&client, "hub/team/app", tag, image).await;
+    }
+}
+
+/// Restarts the only node with its clock `seconds` ahead.
+async fn advance_clock(cluster: &mut Cluster, seconds: u64) -> Client {
+    cluster.stop(0);
+    cluster.set_env("ROADSTEAD_TEST__CLOCK_AHEAD", &seconds.to_string());
+    cluster.run(0);
+    cluster.wait_ready(TIMEOUT).await;
+    cluster.client(0)
+}
+
+async fn wait_until_held_back(client: &Client, tag: &str) {
+    eventually(
+        "the response says that the tag is held back",
+        TIMEOUT,
+        || async {
+            let response = client.manifest("hub/team/app", tag).await.ok()?;
+            let warning = response.headers().get("warning")?.to_str().ok()?;
+            warning.contains("held back").then_some(())
+        },
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn min_age_advances_a_tag_that_is_rebuilt_daily() {
+    let (upstream, _proxy, mut cluster) = start_with_upstream(1, &[]).await;
+    let builds = [0, 1, 2, 3, 4, 5].map(|day| Image::small(&format!("day {day}")));
+    push_to_origin(&upstream, "team/app", "nightly", &builds[0]).await;
+    pull(&cluster.client(0), "hub/team/app", "nightly", &builds[0]).await;
+    set(&cluster, 0, &["set", "hub", "min-age=36h"]);
+    // Nobody pulls on day 4, so on day 5 the builds of days 2 and 3 are both old enough.
+    for (day, expected) in [(1, 0), (2, 0), (3, 1), (5, 3)] {
+        for tag in ["nightly", "uncached"] {
+            push_to_origin(&upstream, "team/app", tag, &builds[day]).await;
+        }
+        let client = advance_clock(&mut cluster, day as u64 * 86_400).await;
+        if expected == 0 {
+            assert_denied(&client, "uncached").await;
+        } else {
+            pull(&client, "hub/team/app", "uncached", &builds[expected]).await;
+        }
+        wait_until_held_back(&client, "nightly").await;
+        pull(&client, "hub/team/app", "nightly", &builds[expected]).await;
+    }
+    let status = output_text(&roadstead(&cluster, &["status"]));
+    assert!(status.contains("hub/team/app:nightly (since"), "{status}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

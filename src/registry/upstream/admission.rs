@@ -4,104 +4,73 @@
 //! signature by a trusted key. An image that is already cached stays cached, even if a policy would
 //! now reject it.
 
-use std::io;
-
-use crate::model::oci::{Digest, Reference, made_ms};
-use crate::model::policy::{Effective, Prefix};
-use crate::model::proto::state::v1 as pb;
-use crate::model::units::approximate_duration;
+use crate::model::oci::{Digest, Reference};
+use crate::model::policy::Prefix;
 use crate::net::remote::FetchedManifest;
 use crate::registry::admission::inspection::is_upstream_attachment;
 use crate::registry::admission::keyless::Rejection;
 use crate::registry::error::Error;
 use crate::registry::upstream::cache::UpstreamCache;
-use crate::registry::upstream::origin::{Origin, parse, upstream_error};
-
-const HOUR_MS: u64 = 3_600_000;
+use crate::registry::upstream::origin::{Origin, parse};
 
 impl UpstreamCache {
-    fn policy_for(&self, origin: &Origin) -> io::Result<Effective> {
-        self.node.view().policy(&Prefix::from(&origin.repository))
-    }
-
-    /// Returns whether a cached tag may not move to `next` yet under `min-age`. The age counts from
-    /// when this cluster first saw the change, because an image can misstate its creation time.
-    pub(super) fn is_held_back(
+    /// Applies the policies and blocks to a reference that is not cached, and returns the manifest to
+    /// cache under it.
+    pub(super) async fn admit_new(
         &self,
         origin: &Origin,
-        record: &pb::TagRecord,
-        next: &Digest,
-    ) -> Result<bool, Error> {
-        let min_age_ms = u64::from(self.policy_for(origin)?.min_age_hours.value) * HOUR_MS;
-        let since_ms = if record.next == next.to_string() {
-            record.next_since_ms
-        } else {
-            self.node.metadata.wall_ms()
-        };
-        Ok(min_age_ms > 0 && since_ms.saturating_add(min_age_ms) > self.node.metadata.wall_ms())
+        reference: &Reference,
+        fetched: FetchedManifest,
+    ) -> Result<FetchedManifest, Error> {
+        let fetched = Box::pin(self.old_enough_manifest(origin, reference, fetched)).await?;
+        self.check_signature(origin, &fetched).await?;
+        self.check_blocks(origin, &fetched, &[]).await?;
+        Ok(fetched)
     }
 
-    /// Fails with `Denied` if a policy rejects the manifest. With `is_new`, there is no earlier
-    /// image to serve meanwhile, so `min-age` is checked against the image's own creation time.
-    pub(super) async fn check_policies(
+    /// Returns whether the manifest is the child of an admitted index, or an attachment such as a
+    /// signature. The policies do not apply to those.
+    pub(super) async fn is_exempt(
         &self,
         origin: &Origin,
         fetched: &FetchedManifest,
-        is_new: bool,
+    ) -> Result<bool, Error> {
+        let view = self.node.view();
+        Ok(view.is_in_index(&origin.repository, &fetched.digest)?
+            || is_upstream_attachment(origin, &parse(origin, fetched)?, &fetched.bytes).await?)
+    }
+
+    /// Fails with `Denied` if the repository has trusted keys or signers, and none has signed the manifest.
+    pub(super) async fn check_signature(
+        &self,
+        origin: &Origin,
+        fetched: &FetchedManifest,
     ) -> Result<(), Error> {
-        let policy = self.policy_for(origin)?;
-        let min_age_ms = u64::from(policy.min_age_hours.value) * HOUR_MS;
-        let checks_age = is_new && min_age_ms > 0;
-        let trust = self.node.view().trust(&(&origin.repository).into())?;
-        if !checks_age && trust.is_empty() {
+        let prefix = Prefix::from(&origin.repository);
+        let trust = self.node.view().trust(&prefix)?;
+        if trust.is_empty() || self.is_exempt(origin, fetched).await? {
             return Ok(());
         }
-        // The children of an admitted index and attachments such as signatures are exempt.
-        let repository = &origin.repository;
-        if self.node.view().is_in_index(repository, &fetched.digest)?
-            || is_upstream_attachment(origin, &parse(origin, fetched)?, &fetched.bytes).await?
-        {
+        let verified = self.is_signed_upstream(origin, &fetched.digest, &trust);
+        let Err(rejection) = verified.await? else {
             return Ok(());
-        }
-        let deny = |reason: String, key: &str, from: &Option<String>| {
-            let from = from.as_deref().unwrap_or_default();
-            Err(Error::Denied(format!(
-                "{} from {} {reason} (policy {key} for {from})",
-                origin.remote_name, origin.upstream.settings.host
-            )))
         };
-        if checks_age {
-            let now_ms = self.node.metadata.wall_ms();
-            let age_ms = now_ms.saturating_sub(self.upstream_created_ms(origin, fetched).await?);
-            if age_ms < min_age_ms {
-                let reason = format!(
-                    "was created {} ago and must be at least {} old",
-                    approximate_duration(age_ms / 1000),
-                    approximate_duration(min_age_ms / 1000)
-                );
-                return deny(reason, "min-age", &policy.min_age_hours.from);
+        let reason = match (trust.keyless.first(), rejection) {
+            (None, _) => "is not signed by a trusted key".to_owned(),
+            (_, Rejection::Unsigned) => "is not signed by a trusted key or signer".to_owned(),
+            (_, rejection) => format!("has no trusted signature: {rejection}"),
+        };
+        let source = match trust.keyless.first() {
+            Some(signer) => format!("of signer {} for {}", signer.name, signer.rules.prefix),
+            None => {
+                let from = self.node.view().policy(&prefix)?.signers.from;
+                format!("signed-by for {}", from.unwrap_or_default())
             }
-        }
-        if !trust.is_empty()
-            && let Err(rejection) = self
-                .is_signed_upstream(origin, &fetched.digest, &trust)
-                .await?
-        {
-            if let Some(signer) = trust.keyless.first() {
-                let reason = match rejection {
-                    Rejection::Unsigned => "is not signed by a trusted key or signer".to_owned(),
-                    rejection => format!("has no trusted signature: {rejection}"),
-                };
-                return deny(
-                    reason,
-                    &format!("of signer {}", signer.name),
-                    &Some(signer.rules.prefix.clone()),
-                );
-            }
-            let reason = "is not signed by a trusted key".to_owned();
-            return deny(reason, "signed-by", &policy.signers.from);
-        }
-        Ok(())
+        };
+        Err(Error::Denied(format!(
+            "{} from {} {reason} (policy {source})",
+            origin.remote_name, origin.upstream.settings.host
+        )))
     }
 
     /// Fails with `Denied` if a block covers the manifest or one of `platforms`. The manifest is then
@@ -112,8 +81,10 @@ impl UpstreamCache {
         fetched: &FetchedManifest,
         platforms: &[Digest],
     ) -> Result<(), Error> {
+        let view = self.node.view();
+        let by_id = view.image_id_block(&fetched.digest, &fetched.bytes)?;
         for part in [&fetched.digest].into_iter().chain(platforms) {
-            if let Some(reason) = self.node.view().manifest_block(part)? {
+            if let Some(reason) = view.manifest_block(part)?.or_else(|| by_id.clone()) {
                 let reference = Reference::Digest(fetched.digest.clone());
                 if self.node.metadata.has_recent_quorum()
                     && let Err(error) = self
@@ -126,33 +97,5 @@ impl UpstreamCache {
             }
         }
         Ok(())
-    }
-
-    /// Returns the creation time in the config of an image, or of an index's first child. Returns 0
-    /// if there is none.
-    async fn upstream_created_ms(
-        &self,
-        origin: &Origin,
-        fetched: &FetchedManifest,
-    ) -> Result<u64, Error> {
-        let mut manifest = parse(origin, fetched)?;
-        if manifest.is_index {
-            let Some(first) = manifest.children.first() else {
-                return Ok(0);
-            };
-            manifest = parse(origin, &origin.manifest(&first.digest.to_string()).await?)?;
-        }
-        let is_config = |media_type: &str| {
-            media_type.contains("config") || media_type.contains("image.v1+json")
-        };
-        let mut blobs = manifest.blobs.iter();
-        let Some(config) = blobs.find(|blob| is_config(&blob.media_type)) else {
-            return Ok(0);
-        };
-        let config = origin
-            .remote
-            .small_blob(&origin.remote_name, &config.digest)
-            .await;
-        Ok(made_ms(&config.map_err(upstream_error)?))
     }
 }

@@ -180,8 +180,7 @@ impl UpstreamCache {
         }
         let sent_at = Instant::now();
         let fetched = origin.manifest(&reference.to_string()).await?;
-        self.check_policies(origin, &fetched, true).await?;
-        self.check_blocks(origin, &fetched, &[]).await?;
+        let fetched = self.admit_new(origin, reference, fetched).await?;
         progress.send_replace(Progress::Fetched(stored(origin, &fetched)?));
         if let Reference::Tag(tag) = reference {
             self.tag_checks

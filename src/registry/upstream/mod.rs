@@ -6,8 +6,8 @@
 //!
 //! `origin`, `activity` and `claims` are also used by the blob fetcher. The other modules make up
 //! `UpstreamCache`: `tags` and `lists` serve reads, `images` fetches manifests, `revalidation` checks
-//! tags, `tag_update` moves them, `admission` applies policies, and `store` commits the results.
-//! `completion` fetches missing parts.
+//! tags, `tag_update` moves them, `admission` and `min_age` apply policies, and `store` commits the
+//! results. `completion` fetches missing parts.
 
 pub(super) mod activity;
 mod admission;
@@ -18,6 +18,7 @@ pub(super) mod completion;
 mod images;
 mod lists;
 mod lone_blobs;
+mod min_age;
 pub(super) mod origin;
 mod outage;
 mod pins;

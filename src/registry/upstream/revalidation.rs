@@ -15,7 +15,7 @@ use crate::registry::error::Error;
 use crate::registry::upstream::backlog::Job;
 use crate::registry::upstream::cache::UpstreamCache;
 use crate::registry::upstream::origin::Origin;
-use crate::registry::upstream::tag_source::TagSource;
+use crate::registry::upstream::tag_source::{Current, TagSource};
 use crate::registry::upstream::tag_update::{Ending, TagUpdate};
 use crate::registry::upstream::updates::{Progress, RESULT_TTL, into_result, to_outcome};
 use crate::util::budget::Budget;
@@ -58,27 +58,37 @@ impl Revalidation<'_> {
 
     async fn check_and_update(&self, source: TagSource<'_>) -> Result<Ending, Error> {
         let (check, sent_at) = (source.check, Instant::now());
-        let current = match source.resolve().await {
+        let mut current = match source.resolve().await {
             Err(Error::ManifestUnknown) => {
                 self.record_check(None, true);
                 return Err(Error::ManifestUnknown);
             }
             current => current?,
         };
-        let digest = current.digest.clone();
-        if digest.to_string() == self.record.digest {
+        let (origin, tag) = (self.origin, self.tag);
+        let newest = current.digest.clone();
+        if newest.to_string() == self.record.digest {
             self.record_check(None, false);
+            self.cache.forget_withdrawn(origin, tag, &newest).await?;
             return Ok(Ending::Settled);
         }
-        if self.cache.is_held_back(self.origin, self.record, &digest)? {
-            self.record_check(Some(&digest), false);
-            return Ok(Ending::Settled);
+        if self.cache.is_held_back(origin, tag, self.record, &newest)? {
+            self.record_check(Some(&newest), false);
+            let Some(digest) = self.cache.hold_back(origin, tag, &newest).await? else {
+                return Ok(Ending::Settled);
+            };
+            current = Current {
+                digest,
+                manifest: None,
+            };
         }
+        let digest = current.digest.clone();
         let failed_update = check.locked().failed_update.clone();
         let update = TagUpdate {
             cache: self.cache,
             source,
             record: self.record,
+            newest,
             progress: self.progress,
             checked: sent_at..Instant::now(),
             earlier_failure: failed_update.and_then(|(to, error)| error.filter(|_| to == digest)),

@@ -225,8 +225,8 @@ impl UpstreamCache {
                 ) =>
             {
                 let fetched = origin.manifest(&running.to_string()).await?;
-                self.check_policies(origin, &fetched, true).await?;
-                self.check_blocks(origin, &fetched, &[]).await?;
+                let by_digest = Reference::Digest(running.clone());
+                let fetched = self.admit_new(origin, &by_digest, fetched).await?;
                 self.commit_manifest(origin, reference, None, fetched)
                     .await?;
                 self.enqueue(Job::Artifacts(origin.repository.clone(), running))

@@ -1,7 +1,8 @@
 //! Moves a cached tag to the new image that its upstream has.
 //!
 //! Invariants: the tag moves only after its new image is completely stored, and only if the upstream
-//! still has that image under the tag.
+//! still has that image under the tag. Under `min-age`, the tag may instead move to an earlier image,
+//! if the upstream's tag has not changed during the update.
 
 use std::ops::Range;
 use std::sync::Arc;
@@ -43,6 +44,8 @@ pub(super) struct TagUpdate<'a> {
     pub source: TagSource<'a>,
     /// The tag's record when the check started.
     pub record: &'a pb::TagRecord,
+    /// The image that the upstream has under the tag. `min-age` may select an earlier one.
+    pub newest: Digest,
     pub progress: &'a watch::Sender<Progress>,
     /// From the request to the response of the check that found the new image.
     pub checked: Range<Instant>,
@@ -68,7 +71,13 @@ impl TagUpdate<'_> {
     pub async fn run(&self, current: Current) -> Result<Ending, Error> {
         let (cache, TagSource { origin, tag, check }) = (self.cache, self.source);
         let reference = Reference::Tag(tag.clone());
-        let mut digests = vec![current.digest.clone()];
+        let mut digests = vec![self.newest.clone()];
+        let is_newest = current.digest == self.newest;
+        let remote_reference = if is_newest {
+            tag.to_string()
+        } else {
+            current.digest.to_string()
+        };
         if !cache.node.accepts_blobs_of(&origin.repository)? {
             let delegated = cache.delegate(origin, &reference);
             return self.unless_moved(&digests, delegated).await;
@@ -88,7 +97,7 @@ impl TagUpdate<'_> {
             .filter(|it| it.digest == current.digest);
         let fetched = match current.manifest.or(known).or(pending) {
             Some(fetched) => fetched,
-            None => match origin.manifest(tag.as_str()).await {
+            None => match origin.manifest(&remote_reference).await {
                 // A fetch on behalf of a peer has no waiters, and is never passed on.
                 Err(_) if origin.remote.is_limited() && self.progress.receiver_count() > 0 => {
                     let delegated = cache.fetch_via_peers(origin, &reference);
@@ -102,12 +111,12 @@ impl TagUpdate<'_> {
         }
         // The tag may have moved again since the check.
         if fetched.digest.to_string() == self.record.digest
-            || cache.is_held_back(origin, self.record, &fetched.digest)?
+            || cache.is_held_back(origin, tag, self.record, &fetched.digest)?
         {
             return Ok(Ending::Settled);
         }
         // Behind a CDN, HEAD can keep reporting another digest than GET.
-        digests.push(fetched.digest.clone());
+        digests.extend(is_newest.then(|| fetched.digest.clone()));
         if self.unless_moved(&digests, self.store(&fetched)).await? == Ending::Abandoned
             || !self.source.confirms(&digests).await?
         {
@@ -140,13 +149,14 @@ impl TagUpdate<'_> {
     /// Applies the policies to the new image, and downloads it.
     async fn store(&self, fetched: &FetchedManifest) -> Result<(), Error> {
         let (cache, origin) = (self.cache, self.source.origin);
-        cache.check_policies(origin, fetched, false).await?;
+        cache.check_signature(origin, fetched).await?;
         let manifest = parse(origin, fetched)?;
-        cache
-            .check_blocks(origin, fetched, &child_manifests(&manifest))
-            .await?;
+        let platforms = child_manifests(&manifest);
+        cache.check_blocks(origin, fetched, &platforms).await?;
         self.check_pinned_platforms(&manifest, fetched)?;
-        self.download(&manifest, fetched).await
+        self.download(&manifest, fetched).await?;
+        // The image ID of a platform is known only now.
+        cache.check_blocks(origin, fetched, &platforms).await
     }
 
     /// Stores the platforms and layers of the new image. If that takes long, offers the image to the

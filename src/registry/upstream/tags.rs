@@ -55,7 +55,7 @@ pub(super) enum Check {
 pub struct Checked {
     /// The time since the tag was last revalidated.
     pub age: Duration,
-    /// A warning for the client if the tag is stale or no longer exists upstream.
+    /// A warning for the client if the tag is stale, is held back or no longer exists upstream.
     pub warning: Option<String>,
 }
 
@@ -225,6 +225,10 @@ impl UpstreamCache {
                 approximate_duration(age.as_secs())
             ),
         });
+        let warning = match warning {
+            None => self.held_back_warning(&origin, tag)?,
+            warning => warning,
+        };
         Ok(Lookup::Stored(Some(Checked { age, warning })))
     }
 

@@ -23,6 +23,16 @@ pub(super) fn with_name(kind: &[u8], name: &[u8]) -> Vec<u8> {
     [kind, name].concat()
 }
 
+pub(crate) const SIGHTINGS: &[u8] = &[0x82];
+
+/// Returns the key of the sightings under a tag or digest. The hash spreads the keys evenly, so that
+/// the neighbors of a key are a fair sample to check for expiry.
+pub(crate) fn sightings(repository: &str, reference: &str) -> Vec<u8> {
+    let name = format!("{repository} {reference}");
+    let hash = <sha2::Sha256 as sha2::Digest>::digest(name);
+    with_name(SIGHTINGS, &hash)
+}
+
 pub(crate) const MANAGED: &[u8] = b"5";
 
 /// Returns the key that marks the object at `key` as created by `roadstead apply`.
@@ -94,6 +104,8 @@ pub(crate) fn blocked_region(region: &str) -> Vec<u8> {
 pub(crate) const RESTORE: &[u8] = b"]";
 pub(crate) const SUSPECT_COMMANDS: &[u8] = b"{";
 pub(crate) const AWAITED_REGIONS: &[u8] = b"[";
+pub(crate) const RULES_PAUSED_BY_RESTORE: &[u8] = b"\x88";
+pub(crate) const FAILURE_DOMAINS: &[u8] = b"\x89";
 
 pub(crate) fn expected_region(region: &str) -> Vec<u8> {
     with_name(b">", region.as_bytes())

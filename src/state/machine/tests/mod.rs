@@ -5,6 +5,7 @@
 
 mod account_properties;
 pub mod accounts;
+mod attestations;
 mod authority;
 mod backups;
 mod blocks;
@@ -33,6 +34,7 @@ mod preferred_leader;
 mod properties;
 mod provenance;
 mod providers;
+mod purges;
 mod recorded;
 mod recycle_bin;
 mod refusals;
@@ -47,6 +49,8 @@ mod salvage;
 mod scan_results;
 mod search;
 mod secrets;
+mod shared_stores;
+mod sightings;
 mod sparse;
 mod sync_ledger;
 mod transfers;

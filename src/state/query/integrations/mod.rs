@@ -2,5 +2,7 @@
 
 pub(super) mod replication_rules;
 pub(super) mod scans;
+mod sightings;
+mod trust;
 pub(super) mod upstreams;
 pub(super) mod webhooks;
