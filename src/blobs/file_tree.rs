@@ -17,8 +17,9 @@ use object_store::{GetOptions, ObjectStore, ObjectStoreExt};
 use tokio_util::io::ReaderStream;
 
 use crate::blobs::object_storage::backend::Address;
-use crate::blobs::object_storage::connect::{Connected, connect};
+use crate::blobs::object_storage::connect::{Connected, connect, invalid};
 use crate::blobs::object_storage::store_error::classify;
+use crate::util::proxy;
 use crate::util::tasks::blocking;
 
 /// The deadline of one request to a bucket, including its retries.
@@ -75,6 +76,8 @@ impl FileTree {
 
     /// Opens a bucket prefix without making a request.
     pub fn connect(address: &Address) -> io::Result<FileTree> {
+        // The bucket's client would ignore an invalid variable, and connect directly.
+        proxy::check_environment().map_err(invalid)?;
         let Connected {
             objects, prefix, ..
         } = connect(address)?;

@@ -5,6 +5,7 @@ use std::path::Path;
 
 use crate::model::pulls::BLOCKED;
 use crate::net::remote::RemoteError;
+use crate::util::proxy::INVALID_PROXY;
 
 /// A failure to read from the source or write to the target.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -73,13 +74,19 @@ impl TransferError {
         matches!(self, TransferError::Remote(Away(..) | Limited(_) | Tls(..)))
     }
 
-    /// Returns whether a retry may succeed. A TLS error is an outage, but is not retried.
+    /// Returns whether the request was not sent, because a proxy variable is invalid.
+    pub fn is_invalid_proxy(&self) -> bool {
+        matches!(self, TransferError::Remote(RemoteError::Away(_, reason)) if reason.contains(INVALID_PROXY))
+    }
+
+    /// Returns whether a retry may succeed. A TLS error or an invalid proxy is an outage, but is not
+    /// retried.
     pub(super) fn is_retryable(&self) -> bool {
         use RemoteError::{Away, Limited};
         matches!(
             self,
             TransferError::Remote(Away(..) | Limited(_)) | TransferError::Broken(..)
-        )
+        ) && !self.is_invalid_proxy()
     }
 }
 

@@ -16,8 +16,8 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 pub fn external(ca: &str, roots: SystemRoots) -> anyhow::Result<ClientBuilder> {
     let builder = Client::builder()
         .user_agent(concat!("roadstead/", env!("CARGO_PKG_VERSION")))
-        .redirect(redirect::Policy::none())
-        .proxy(proxy::from_environment());
+        .redirect(redirect::Policy::none());
+    let builder = proxy::configure(builder);
     if ca.is_empty() {
         return Ok(builder);
     }
@@ -81,6 +81,7 @@ pub fn describe_error(error: reqwest::Error) -> String {
 /// Translates the well-known messages of rustls, hyper and the operating system.
 fn plain_cause(chain: &str) -> Option<&'static str> {
     let causes = [
+        (proxy::INVALID_PROXY, "the request was not sent"),
         (
             "Connection refused",
             "nothing accepts connections at the address",

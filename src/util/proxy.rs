@@ -1,12 +1,28 @@
 //! Selects the HTTP proxy of an outbound request from `HTTPS_PROXY`, `HTTP_PROXY`, `ALL_PROXY` and
 //! `NO_PROXY`.
 //!
-//! Invariant: a request to a loopback address never goes through a proxy.
+//! Invariants: a request to a loopback address never goes through a proxy, and a request whose
+//! variable is invalid fails instead of connecting directly.
 
 use std::net::IpAddr;
 
 use hyper_util::client::proxy::matcher::Matcher;
-use reqwest::{Proxy, Url};
+use reqwest::dns::{Addrs, Name, Resolve, Resolving};
+use reqwest::{ClientBuilder, Proxy, Url};
+
+const VARIABLES: [&str; 3] = ["HTTPS_PROXY", "HTTP_PROXY", "ALL_PROXY"];
+/// Follows a variable's name in the host name that stands for its invalid proxy.
+const INVALID_SUFFIX: &str = ".proxy.invalid";
+/// The part of an error message that identifies [`InvalidProxy`].
+pub const INVALID_PROXY: &str = "is not a valid proxy URL";
+
+/// Names a variable whose value is not a proxy URL. It omits the value, which may have a password.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error(
+    "{0} {INVALID_PROXY} (remove any spaces, and percent-encode characters such as #, / and \\ in \
+     the user name and password)"
+)]
+pub struct InvalidProxy(String);
 
 /// Returns whether the host of `url` is `localhost` or a loopback address.
 pub fn is_loopback(url: &Url) -> bool {
@@ -23,47 +39,173 @@ pub fn authority(url: &Url) -> String {
         .map_or(host.to_owned(), |port| format!("{host}:{port}"))
 }
 
+/// Returns the value of a variable, in either case. An empty value counts as unset.
 fn variable(name: &str) -> Option<String> {
-    let value = std::env::var(name).or_else(|_| std::env::var(name.to_ascii_lowercase()));
-    value.ok().filter(|value| !value.is_empty())
+    let values = [name, &name.to_ascii_lowercase()].map(std::env::var_os);
+    let value = values.into_iter().flatten().find(|text| !text.is_empty())?;
+    Some(value.to_string_lossy().into_owned())
 }
 
 /// Returns whether the environment names a proxy.
 pub fn is_configured() -> bool {
-    let names = ["HTTPS_PROXY", "HTTP_PROXY", "ALL_PROXY"];
-    names.iter().any(|name| variable(name).is_some())
+    VARIABLES.iter().any(|name| variable(name).is_some())
 }
 
-/// Returns the proxy for `url`. `variable` looks up an environment variable.
-fn select(url: &Url, variable: impl Fn(&str) -> Option<String>) -> Option<Url> {
-    let by_scheme = variable(&format!("{}_PROXY", url.scheme().to_ascii_uppercase()));
-    let proxy = by_scheme.or_else(|| variable("ALL_PROXY"));
-    let proxy = proxy.filter(|_| !is_loopback(url))?;
+/// Parses the value of the variable `name`.
+fn parse(name: &str, value: &str) -> Result<Url, InvalidProxy> {
+    let is_usable = |text: &str| {
+        Matcher::builder()
+            .all(text.to_owned())
+            .build_strict()
+            .is_ok()
+    };
+    // An unescaped `#`, `/` or `?` in the password makes the user name look like the host.
+    let is_cut = |url: &Url| {
+        let rest = [Some(url.path()), url.query(), url.fragment()];
+        rest.into_iter().flatten().any(|part| part.contains('@'))
+    };
+    let scheme = if value.contains("://") { "" } else { "http://" };
+    let url = format!("{scheme}{value}").parse::<Url>().ok();
+    url.filter(|url| is_usable(value) && is_usable(url.as_str()) && !is_cut(url))
+        .ok_or_else(|| InvalidProxy(name.to_owned()))
+}
+
+fn check_variables(variable: impl Fn(&str) -> Option<String>) -> Result<(), InvalidProxy> {
+    for name in VARIABLES {
+        variable(name)
+            .map(|value| parse(name, &value))
+            .transpose()?;
+    }
+    Ok(())
+}
+
+/// Fails if any proxy variable is invalid.
+pub fn check_environment() -> Result<(), InvalidProxy> {
+    check_variables(variable)
+}
+
+/// Returns whether the list `no_proxy` exempts `url` from the proxy.
+fn is_exempt(url: &Url, no_proxy: &str) -> bool {
     // Go programs, such as containerd, also accept `*.DOMAIN` and `HOST:PORT`.
-    let port = format!(":{}", url.port_or_known_default()?);
-    let exempt = variable("NO_PROXY").unwrap_or_default();
-    let exempt = exempt.split(',').map(str::trim).map(|entry| {
+    let port = format!(":{}", url.port_or_known_default().unwrap_or_default());
+    let exempt = no_proxy.split(',').map(str::trim).map(|entry| {
         let entry = entry.strip_suffix(&port).unwrap_or(entry);
         entry.strip_prefix("*.").unwrap_or(entry)
     });
-    let matcher = Matcher::builder().all(proxy.clone());
+    let matcher = Matcher::builder().all("http://any.invalid");
     let matcher = matcher.no(Vec::from_iter(exempt).join(",")).build_lossy();
-    matcher.intercept(&url.origin().ascii_serialization().parse().ok()?)?;
-    let scheme = if proxy.contains("://") { "" } else { "http://" };
-    format!("{scheme}{proxy}").parse().ok()
+    let origin = url.origin().ascii_serialization().parse();
+    origin.is_ok_and(|origin| matcher.intercept(&origin).is_none())
 }
 
-/// Returns the proxy setting of a client.
-pub fn from_environment() -> Proxy {
-    Proxy::custom(|url| select(url, variable))
+/// Returns the proxy for `url`. `variable` looks up an environment variable.
+fn select(
+    url: &Url,
+    variable: impl Fn(&str) -> Option<String>,
+) -> Result<Option<Url>, InvalidProxy> {
+    let by_scheme = format!("{}_PROXY", url.scheme().to_ascii_uppercase());
+    let mut names = [by_scheme.as_str(), "ALL_PROXY"].into_iter();
+    let Some((name, value)) = names.find_map(|name| Some((name, variable(name)?))) else {
+        return Ok(None);
+    };
+    if is_loopback(url) || is_exempt(url, &variable("NO_PROXY").unwrap_or_default()) {
+        return Ok(None);
+    }
+    parse(name, &value).map(Some)
+}
+
+/// Fails for the host name that stands for an invalid proxy, without any lookup. reqwest's choice of
+/// a proxy cannot fail, so this is where such a request gets its error.
+struct InvalidProxyResolver;
+
+impl Resolve for InvalidProxyResolver {
+    fn resolve(&self, name: Name) -> Resolving {
+        let name = name.as_str().to_owned();
+        Box::pin(async move {
+            if let Some(variable) = name.strip_suffix(INVALID_SUFFIX) {
+                return Err(InvalidProxy(variable.to_ascii_uppercase()).into());
+            }
+            let addresses: Addrs = Box::new(tokio::net::lookup_host((name, 0)).await?);
+            Ok(addresses)
+        })
+    }
+}
+
+fn configure_with(builder: ClientBuilder, variable: fn(&str) -> Option<String>) -> ClientBuilder {
+    let builder = builder.proxy(Proxy::custom(move |url| match select(url, variable) {
+        Ok(proxy) => proxy.map(String::from),
+        Err(InvalidProxy(name)) => Some(format!("http://{name}{INVALID_SUFFIX}")),
+    }));
+    match check_variables(variable) {
+        Ok(()) => builder,
+        Err(_) => builder.dns_resolver(InvalidProxyResolver),
+    }
+}
+
+/// Makes a client use the proxies of the environment.
+pub fn configure(builder: ClientBuilder) -> ClientBuilder {
+    configure_with(builder, variable)
+}
+
+/// Returns the proxy setting of a client whose owner calls [`check_environment`] itself. It ignores
+/// an invalid variable.
+pub fn ignoring_invalid() -> Proxy {
+    Proxy::custom(|url| select(url, variable).ok().flatten())
 }
 
 /// Returns ` through the proxy HOST` if the failed request used a proxy, or else an empty string.
 pub fn describe_route(error: &reqwest::Error) -> String {
-    let proxy = error.url().and_then(|url| select(url, variable));
+    let proxy = error.url().and_then(|url| select(url, variable).ok()?);
     proxy.map_or(String::new(), |proxy| {
         format!(" through the proxy {}", authority(&proxy))
     })
+}
+
+#[test]
+fn an_invalid_variable_is_an_error_only_for_the_requests_that_need_it() {
+    for value in [
+        "http://ann:p#w@proxy.example:3128",
+        "http://ann:p/w@proxy.example:3128",
+        "http://ann:12/34@proxy.example:3128",
+        "ann:12?34@proxy.example:3128",
+        "http://DOMAIN\\ann:pw@proxy.example:3128",
+        "http://proxy.example:3128 ",
+        "ftp://proxy.example",
+    ] {
+        let variable = |name: &str| match name {
+            "HTTP_PROXY" => Some(value.to_owned()),
+            "ALL_PROXY" => Some("http://ann:p%23w@all.example".to_owned()),
+            "NO_PROXY" => Some("corp.example".to_owned()),
+            _ => None,
+        };
+        let select = |url: &str| select(&url.parse().unwrap(), variable);
+        let invalid = InvalidProxy("HTTP_PROXY".to_owned());
+        assert_eq!(select("http://old.example"), Err(invalid), "{value}");
+        assert!(check_variables(variable).is_err());
+        assert_eq!(select("http://a.corp.example"), Ok(None));
+        assert_eq!(select("http://127.0.0.1"), Ok(None));
+        assert!(select("https://old.example").unwrap().is_some());
+    }
+}
+
+#[tokio::test]
+async fn a_request_with_an_invalid_proxy_fails_without_connecting() {
+    let listener = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+    listener.set_nonblocking(true).unwrap();
+    let address = listener.local_addr().unwrap();
+    let variable = |name: &str| (name == "ALL_PROXY").then(|| "ann:s3#cret@localhost".to_owned());
+    let builder = reqwest::Client::builder().tls_certs_only([]);
+    let builder = builder.timeout(std::time::Duration::from_secs(30));
+    let builder = configure_with(builder, variable).resolve("old.example", address);
+    let http = builder.build().unwrap();
+    for scheme in ["http", "https"] {
+        let request = http.get(format!("{scheme}://old.example:{}", address.port()));
+        let error = anyhow::Error::from(request.send().await.unwrap_err());
+        let cause = error.root_cause().to_string();
+        assert!(cause.starts_with("ALL_PROXY is not a valid"), "{error:#}");
+        assert!(!format!("{error:#}").contains("cret"), "{error:#}");
+    }
+    assert!(listener.accept().is_err());
 }
 
 #[test]
@@ -88,7 +230,7 @@ fn loopback_and_exempt_hosts_bypass_the_proxy() {
         ("https://10.1.2.3", None),
         ("https://a.plain.example:8443", None),
     ] {
-        let proxy = select(&url.parse().unwrap(), variable);
+        let proxy = select(&url.parse().unwrap(), variable).unwrap();
         assert_eq!(proxy.as_ref().map(authority).as_deref(), expected, "{url}");
     }
 }

@@ -27,6 +27,9 @@ impl Connector {
             humantime::parse_duration(&setting(key)?).ok()
         };
         let mut http = http_client::external("", SystemRoots::Kept)?
+            // A node needs its bucket to start, so it reports an invalid variable as an unsafe setting.
+            .no_proxy()
+            .proxy(proxy::ignoring_invalid())
             .redirect(reqwest::redirect::Policy::default())
             .http1_only();
         if !self.ca.is_empty() {
