@@ -193,9 +193,18 @@ export function adminTests({ current, go, row, button, act, remember }) {
 
   testAs('lena', 'a prefix administrator sets and unsets visibility', async (page, cluster) => {
     await go('policies');
-    await act('Set policy …', { 'Repository prefix': 'lab/open', Value: 'public' });
+    const dialog = page.getByRole('dialog');
+    await button('Set policy …').click();
+    await dialog.getByLabel('Repository prefix').fill('lab/open');
+    await dialog.getByLabel('Value').selectOption('public');
+    await button('Preview', dialog).click();
+    await dialog.getByText('lab/open covers no repository yet.').waitFor();
+    await submit(dialog);
     assert.deepEqual((await cluster.api('GET', '/policies/lab/open')).set, { visibility: 'public' });
-    await act('Unset …', {}, row('Policies', 'lab/open'));
+    await button('Unset …', row('Policies', 'lab/open')).click();
+    await button('Preview', dialog).click();
+    await dialog.getByText('No existing private repository becomes public.').waitFor();
+    await submit(dialog);
     await row('Policies', 'lab/open').waitFor({ state: 'detached' });
   });
 

@@ -8,6 +8,7 @@ import { promisify } from 'node:util';
 import { adminTests } from './admin.mjs';
 import { accessible, dialogClosed, login, open, openMenu, visitor } from './browser.mjs';
 import { Cluster, PROGRAM, REGIONS, until } from './cluster.mjs';
+import { formTests } from './forms.mjs';
 import { imageTests } from './images.mjs';
 import { overviewTests } from './overview.mjs';
 import { Provider } from './provider.mjs';
@@ -351,6 +352,7 @@ test('a tag goes back to what it was, and what was deleted comes back', async ()
 overviewTests({ current: () => ({ page, cluster }), row, remember });
 imageTests({ current: () => ({ page, cluster }), go, row, button, act });
 adminTests({ current: () => ({ page, cluster }), go, row, button, act, remember });
+formTests({ current: () => ({ page, cluster }), go, row, button, act });
 
 test('what dies with a region is found, and brought to another', async () => {
   await go('policies');
@@ -596,9 +598,9 @@ test('a fourth region joins by what the page says, moves on the map, and leaves'
   const shown = await dialog.getByRole('status').locator('code').first().textContent();
   // As the newcomer fills it in, on a machine where the usual ports are taken.
   const port = cluster.port + REGIONS.length;
-  const command = shown.replace('DIR', `${cluster.dir}/edge`).replace('HOST', '127.0.0.1').replaceAll(':5000', `:${port}`)
-    .replaceAll(':5010', `:${port + 10}`);
-  cluster.run('edge', [...command.split(' ').slice(1), '--ops-listen', `127.0.0.1:${port + 20}`]);
+  const command = shown.replace('DIR', `${cluster.dir}/edge`).replace('HOST', '127.0.0.1').replaceAll(':5010', `:${port + 10}`);
+  assert.doesNotMatch(command, /--registry-listen/, 'a cluster without TLS must not serve other machines by default');
+  cluster.run('edge', [...command.split(' ').slice(1), '--registry-listen', `127.0.0.1:${port}`, '--ops-listen', `127.0.0.1:${port + 20}`]);
   await button('Close').click();
   await row('Regions', 'edge').getByText('up to date').waitFor({ timeout: 60_000 });
   await page.getByText('roadstead region place edge LOCATION').waitFor();

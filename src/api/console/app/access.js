@@ -2,11 +2,11 @@
 
 import { html, useState } from './vendor/preact-htm.js';
 import { call, named, registryUrl, useLive } from './api.js';
-import { LimitNetworks, NetworksField, fromFlag, fromField, warnings } from './networks.js';
+import { LimitNetworks, NetworksField, fromField, fromOption, warnings } from './networks.js';
 import { ChangePassword } from './password.js';
-import { AddGrant, Grants, LockoutWarning, MemberActions, covers, findOwnAccess } from './permissions.js';
+import { AddGrant, Grants, LockoutWarning, MemberActions, covers, expiryOption, findOwnAccess } from './permissions.js';
 import { Action, Answer, Command, Table, Time } from './ui.js';
-import { commandOf, counted, duration, shellWord } from './words.js';
+import { commandOf, counted, duration, option, sh } from './words.js';
 
 const RIGHTS = { push: ['create', 'overwrite', 'push'], pull: ['pull'], delete: ['delete'], admin: [] };
 
@@ -44,18 +44,18 @@ const Grant = () => html`<label>Permissions (for example, <code>team/*:pull,push
   <input name="grant" required placeholder="team/*:pull,push" /></label>`;
 
 const Secret = ({ name, secret, effects }) => html`${warnings({ effects })}<p>Copy the secret for <strong>${name}</strong> now. It will not be shown again.</p><${Command} text=${secret} />
-  <${Command} text="docker login ${registryUrl.host} --username ${name}" />`;
+  <${Command} text=${sh`docker login ${registryUrl.host} --username ${name}`} />`;
 
 const AddToken = ({ done }) => html`<${Action} label="New robot account …" submitLabel="Create" title="Create robot account" done=${done}
-  command=${it => `roadstead robot create ${shellWord(it.name || 'NAME')} --grant ${shellWord(it.grant || 'GRANT')}${it.days ? ` --expires ${it.days}d` : ''}${fromFlag(it.from)}`}
+  command=${it => sh`roadstead robot create ${it.name || 'NAME'} --grant ${it.grant || 'GRANT'} ${expiryOption(it.days)} ${fromOption(it.from)}`}
   run=${async it => html`<${Secret} ...${await call('PUT', `/accounts/${named(it.name)}`, { kind: 'token', grants: [{ grant: it.grant }],
     expires_in_seconds: it.days ? it.days * 86400 : null, ...fromField(it.from) })} />`}>
   <label>Name<input name="name" required /></label><${Grant} />
-  <label>Expiration in days (leave empty for no expiration)<input name="days" type="number" min="1" max="3650" value="365" /></label><${NetworksField} /><//>`;
+  <label>Expiration in days (leave empty for no expiration)<input name="days" type="number" min="1" max="3650" defaultValue="365" /></label><${NetworksField} /><//>`;
 
 const AddKey = ({ me, done }) => html`<${Action} label="New access key …" submitLabel="Create"
   title="Create access key for Docker, Podman or Kubernetes" done=${done}
-  command=${it => `roadstead access-key create ${shellWord(it.name || 'NAME')}${it.grant ? ` --grant ${shellWord(it.grant)}` : ''}${it.days ? ` --expires ${it.days}d` : ''}${fromFlag(it.from)}`}
+  command=${it => sh`roadstead access-key create ${it.name || 'NAME'} ${option('--grant', it.grant)} ${expiryOption(it.days)} ${fromOption(it.from)}`}
   run=${async it => html`<${Secret} ...${await call('PUT', `/accounts/${named(it.name)}`, { kind: 'key', grants: it.grant ? [{ grant: it.grant }] : [],
     expires_in_seconds: it.days ? it.days * 86400 : null, ...fromField(it.from) })} />`}>
   <label>Name<input name="name" required placeholder="${me.name}-laptop" autocomplete="off" /></label>
@@ -63,7 +63,7 @@ const AddKey = ({ me, done }) => html`<${Action} label="New access key …" subm
   <label>Expiration in days (leave empty to match your account)<input name="days" type="number" min="1" max="3650" /></label><${NetworksField} /><//>`;
 
 const AddUser = ({ done }) => html`<${Action} label="New user …" submitLabel="Create" title="Create user" done=${done}
-  command=${it => `roadstead user add ${shellWord(it.name || 'NAME')} --grant ${shellWord(it.grant || 'GRANT')}${fromFlag(it.from)}`}
+  command=${it => sh`roadstead user add ${it.name || 'NAME'} --grant ${it.grant || 'GRANT'} ${fromOption(it.from)}`}
   run=${it => call('PUT', `/accounts/${named(it.name)}`, { kind: 'user', password: it.password, grants: [{ grant: it.grant }], ...fromField(it.from) }).then(warnings)}>
   <label>Name<input name="name" required autocomplete="off" /></label><${Grant} />
   <label>Password<input name="password" type="password" required minlength="8" autocomplete="new-password" /></label><${NetworksField} /><//>`;
@@ -72,10 +72,10 @@ const mayManage = ({ kind, owner }, me) => me.administers.includes('*') || (kind
 const Change = ({ account: { name, kind, from }, me, done }) => html`<div class="buttons left">
   <${LimitNetworks} name=${name} kind=${kind} from=${from} done=${done} />
   ${(kind === 'token' || kind === 'key') && html`<${Action} label="Rotate secret …" title="Rotate the secret for ${name}" done=${done}
-    command="roadstead ${commandOf(kind)} rotate ${name}" run=${async () => html`<${Secret} ...${await call('POST', `/accounts/${name}/rotate`, {})} />`}>
+    command=${sh`roadstead ${commandOf(kind)} rotate ${name}`} run=${async () => html`<${Secret} ...${await call('POST', `/accounts/${name}/rotate`, {})} />`}>
     <p>The old secret stops working immediately.</p><//>`}
   ${name !== me.name && html`<${Action} danger label="Remove …" title="Remove ${name}" typed=${name} done=${done}
-    command="roadstead ${commandOf(kind)} remove ${name}" run=${() => call('DELETE', `/accounts/${name}`).then(() => null)}>
+    command=${sh`roadstead ${commandOf(kind)} remove ${name}`} run=${() => call('DELETE', `/accounts/${name}`).then(() => null)}>
     <p>The account loses access in all regions on its next request.</p>
     <${LockoutWarning} patterns=${me.names.includes(name) ? me.administers : []} /><//>`}</div>`;
 
@@ -86,7 +86,7 @@ function Providers({ ownProvider }) {
     ['Provider', row => row.title], ['Issuer', row => html`<code>${row.issuer}</code>`], ['Users', row => row.people],
     ['Groups', row => groups(row) || '–'], ['Access expires', row => `${duration(row.stay_seconds)} after last sign-in`],
     ['Actions', row => html`<${Action} danger label="Remove …" title="Remove identity provider ${row.title}" typed=${row.name} done=${live.again}
-      command="roadstead sso remove ${row.name}" run=${() => call('DELETE', `/providers/${row.name}`).then(() => null)}>
+      command=${sh`roadstead sso remove ${row.name}`} run=${() => call('DELETE', `/providers/${row.name}`).then(() => null)}>
       <p>Users without a local password lose access immediately, and their access keys stop working.</p>
       <${LockoutWarning} patterns=${row.name === ownProvider ? ['*'] : []} /><//>`],
   ];

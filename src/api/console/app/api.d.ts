@@ -15,6 +15,7 @@ export interface Live<T> {
 }
 
 export const registryUrl: URL;
+export const ONLY_NEW: Record<string, string>;
 export function named(name: string): string;
 export function basicAuth(name: string, password: string): Record<string, string>;
 export function call<T = unknown>(method: string, path: string, body?: unknown, headers?: Record<string, string>, timeoutMs?: number): Promise<T>;

@@ -26,6 +26,9 @@ export const named = name => name.split('/').map(encodeURIComponent).join('/');
 export const basicAuth = (name, password) =>
   ({ authorization: `Basic ${btoa(String.fromCharCode(...new TextEncoder().encode(`${name}:${password}`)))}` });
 
+/** The headers with which a PUT adds an object, and fails if its name is in use. */
+export const ONLY_NEW = { 'if-none-match': '*' };
+
 export async function call(method, path, body, headers = {}, timeoutMs) {
   const json = body === undefined ? {} : { 'content-type': 'application/json' };
   let answer, told;

@@ -3,7 +3,7 @@
 import { html, useState } from './vendor/preact-htm.js';
 import { useLive } from './api.js';
 import { Answer, Command, Table } from './ui.js';
-import { counted, number, shortened } from './words.js';
+import { counted, number, sh, shortened } from './words.js';
 
 const SINCE = { 'Last hour': 3600, 'Last 24 hours': 86400, 'Last 7 days': 604800, 'Last 30 days': 2592000 };
 /** The number of rows that are shown at first, and that "Show more" adds. Rendering them takes most of the page's time. */
@@ -40,5 +40,5 @@ export default function AuditPage({ isAdmin }) {
         ${found.length ? html`<${Table} stacked of="Audit log" columns=${columns} rows=${found.slice(0, shown)} />` : html`<p>No events found.</p>`}
         ${found.length > shown && html`<div class="buttons left"><button type="button" onClick=${() => setShown(shown + STEP)}>Show more</button></div>`}`;
     }}<//>
-    <${Command} text="roadstead audit --all-nodes --since ${since / 3600}h">CLI equivalent:<//>`;
+    <${Command} text=${sh`roadstead audit --since ${since / 3600}h`}>CLI equivalent:<//>`;
 }

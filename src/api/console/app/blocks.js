@@ -3,7 +3,7 @@
 import { html, useState } from './vendor/preact-htm.js';
 import { call, useLive } from './api.js';
 import { Action, Answer, Table, Time, withCode } from './ui.js';
-import { list, shellWord } from './words.js';
+import { list, sh } from './words.js';
 
 /**
  * @import { Column, Fields } from './ui.js'
@@ -37,7 +37,7 @@ export function BlockImage({ digest, done }) {
   const run = async fields => pendingWarning(await call('PUT', `/blocks/${target(fields)}`, { reason: fields.reason }));
   return html`<${Action} danger label="Block image …" title="Block an image in every repository" run=${run} done=${done}
     ready=${(/** @type {Fields} */ fields) => DIGEST.test(target(fields))}
-    command=${(/** @type {Fields} */ fields) => `roadstead image block ${shellWord(target(fields) || 'DIGEST')} --reason=${shellWord(fields.reason || 'TEXT')}`}>
+    command=${(/** @type {Fields} */ fields) => sh`roadstead image block ${target(fields) || 'DIGEST'} --reason=${fields.reason || 'TEXT'}`}>
     ${(/** @type {Fields} */ fields) => html`
       ${!digest && html`<label>Full manifest digest<input name="digest" required placeholder="sha256:…" autocomplete="off" /></label>`}
       <label>Reason, shown to clients<input name="reason" required maxlength="500" /></label>
@@ -53,7 +53,7 @@ export function Blocks() {
     ['Digest', row => html`<code class="step">${row.digest}</code>`],
     ['Reason', row => row.reason, 'wrap'],
     ['Blocked', row => html`<${Time} at=${row.at_ms} /> by ${row.by}`],
-    ['Actions', row => html`<${Action} danger label="Unblock …" title="Lift the block" command="roadstead image unblock ${row.digest}"
+    ['Actions', row => html`<${Action} danger label="Unblock …" title="Lift the block" command=${sh`roadstead image unblock ${row.digest}`}
       done=${live.again} run=${async () => pendingWarning(await call('DELETE', `/blocks/${row.digest}`))}><p>Clients can pull the image again.</p><//>`],
   ];
   return html`<div class="title"><h2>Blocked images</h2><${BlockImage} done=${live.again} /></div>

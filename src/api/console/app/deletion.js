@@ -5,7 +5,7 @@ import { call } from './api.js';
 import { clusterNames } from './in-use.js';
 import { Pager } from './pager.js';
 import { Action, Answer, Command, Failure, Loading, Table, Time } from './ui.js';
-import { counted, duration, list, short, shortened } from './words.js';
+import { counted, duration, list, option, sh, short, shortened } from './words.js';
 
 /**
  * @typedef {{tags: string[], manifests: string[], remaining_tags: string[], permanent: boolean, plan: string, since: number,
@@ -55,7 +55,7 @@ export function Delete({ name, label, kind, done }) {
     done({ name, report: await call('POST', '/deletions', { name, plan: preview.report?.plan }) });
     return null;
   };
-  return html`<${Action} label=${label} title="Delete ${shortened(name)}" danger command="roadstead image delete ${name}"
+  return html`<${Action} label=${label} title="Delete ${shortened(name)}" danger command=${sh`roadstead image delete ${name}`}
     typed=${preview.report?.permanent ? 'delete' : undefined} ready=${() => Boolean(preview.report)} run=${run}>
     ${kind && html`<p class="warning">This ${kind} is attached to an image. <strong>Deleting it may block pulls of that image</strong>, for
       ${' '}example if a policy or an admission controller requires it.</p>`}
@@ -63,7 +63,7 @@ export function Delete({ name, label, kind, done }) {
 }
 
 /** @param {{name: string, since?: number}} request */
-const undeleteCommand = ({ name, since }) => `roadstead undelete ${name}${since ? ` --since ${since}` : ''}`;
+const undeleteCommand = ({ name, since }) => sh`roadstead undelete ${name} ${option('--since', since)}`;
 
 /**
  * `others` names the image's other deleted tags. The dialog offers them, because a restored image leaves the recycle bin.
@@ -172,5 +172,5 @@ export function RecycleBin({ repository, page, done }) {
     <${Answer} of=${page} what="recycle bin">${() => html`
       <${Table} of="Recycle bin" columns=${columns} rows=${rows} id=${(/** @type {typeof rows[number]} */ row) => row.name + row.digest} />`}<//>
     <${Pager} page=${page} of="the recycle bin" />
-    <${Command} text="roadstead recycle-bin list ${repository}">CLI equivalent:<//>`;
+    <${Command} text=${sh`roadstead recycle-bin list ${repository}`}>CLI equivalent:<//>`;
 }

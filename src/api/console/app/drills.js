@@ -3,7 +3,7 @@
 import { html, useState } from './vendor/preact-htm.js';
 import { call, useLive } from './api.js';
 import { Action, Answer, Command, Failure, Table, Time } from './ui.js';
-import { counted, duration } from './words.js';
+import { counted, duration, option, sh } from './words.js';
 
 const SCENARIOS = {
   'leader-move': 'Transfer leadership; pushes pause briefly',
@@ -26,7 +26,7 @@ function Running({ running, events, isAdmin, done }) {
   return html`<section class="health ill"><h2>${isDrill ? `Drill in progress: ${what} of ${target(running)}` : `${region} is in maintenance`}</h2>
     <p>Started by ${by}. Ends automatically within ${duration(left)}.</p>
     ${isAdmin && html`<${Action} label="End now" title="Return ${region} to service" run=${stop} done=${done}
-      command=${isDrill ? 'roadstead drill abort' : `roadstead maintenance end`}><p>The region resumes normal operation.</p><//>`}
+      command=${isDrill ? 'roadstead drill abort' : 'roadstead maintenance end'}><p>The region resumes normal operation.</p><//>`}
     <h3>Live events</h3>
     ${events.length ? html`<ol class="events" aria-live="polite">${events.map(({ at, what }) => html`
       <li><time>${new Date(at).toLocaleTimeString()}</time> ${what}</li>`)}</ol>` : html`<p class="quiet">No events yet.</p>`}</section>`;
@@ -47,9 +47,9 @@ function Plan({ regions }) {
       setProblem(problem);
     }
   };
-  const run = plan && `roadstead drill run ${plan.scenario} --region ${plan.region} --for ${plan.seconds}s`
-    + (plan.peer_region ? ` --peer-region ${plan.peer_region}` : '') + (plan.bytes_per_second ? ` --rate ${plan.bytes_per_second / 1024}KiB` : '')
-    + (['leader-move', 'region-drain'].includes(plan.scenario) ? '' : ` --confirm ${plan.region}`) + ' --server URL,URL,URL';
+  const run = plan && sh`roadstead drill run ${plan.scenario} --region ${plan.region} --for ${plan.seconds}s ${[
+    ...option('--peer-region', plan.peer_region), ...option('--rate', plan.bytes_per_second && `${plan.bytes_per_second / 1024}KiB`),
+    ...option('--confirm', !['leader-move', 'region-drain'].includes(plan.scenario) && plan.region)]} --server URL,URL,URL`;
   return html`<h2>Plan a drill</h2><form onSubmit=${look} class="row">
     <label>Scenario<select name="scenario" value=${scenario} onChange=${event => setScenario(event.target.value)}>
       ${Object.entries(SCENARIOS).map(([word, what]) => html`
@@ -81,7 +81,7 @@ function Report({ report }) {
     ${unmeasured && html`<p>Not measured: ${unmeasured.join(', ')}.</p>`}
     ${checks.length + untested.length > 0 && html`<${Table} of="Guarantees" columns=${CHECK_COLUMNS} rows=${[...checks, ...untested]} />`}
     <ol class="events">${report.timeline.map(({ at_ms: at, what }) => html`<li><time>${seconds(at)}</time> ${what}</li>`)}</ol>
-    <${Command} text="roadstead drill report ${report.id} --as markdown">Export the report:<//></details>`;
+    <${Command} text=${sh`roadstead drill report ${report.id} --as markdown`}>Export the report:<//></details>`;
 }
 
 export default function DrillsPage({ status, events, isAdmin }) {

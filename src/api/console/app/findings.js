@@ -3,7 +3,7 @@
 import { html, useState } from './vendor/preact-htm.js';
 import { named, useLive } from './api.js';
 import { Command, Table, Time, withCode } from './ui.js';
-import { number, short } from './words.js';
+import { number, sh, short } from './words.js';
 
 /**
  * @typedef {{ id: string, severity: string, package: string, version: string, fixed_in: string | null }} Finding
@@ -70,5 +70,5 @@ export function Findings({ repository, digest, platforms, isAttachment }) {
       <label>Filter vulnerabilities<input type="search" name="text" placeholder="ID, package or severity" /></label>
       <label>Show<select name="fixable"><option value="">All</option><option value="yes">Fixable only</option></select></label></form>`}
     ${images.map(group)}
-    <${Command} text="roadstead image findings ${name}">CLI equivalent:<//></section>`;
+    <${Command} text=${sh`roadstead image findings ${name}`}>CLI equivalent:<//></section>`;
 }

@@ -4,12 +4,12 @@ import { html, useState } from './vendor/preact-htm.js';
 import { call, named, useLive } from './api.js';
 import { readConfig } from './config.js';
 import { Action, Answer, Command, Table, Time } from './ui.js';
-import { bytes, short } from './words.js';
+import { bytes, sh, short } from './words.js';
 
 const WAYS = { push: 'pushed', delete: 'deleted', restore: 'restored', rollback: 'rolled back', expire: 'expired' };
 
 const Back = ({ name, now, row, done }) => html`<${Action} label="Roll back …" title="Roll back ${name}" done=${done}
-  command="roadstead tag rollback ${name} --to ${row.digest}"
+  command=${sh`roadstead tag rollback ${name} --to ${row.digest}`}
   run=${() => call('POST', '/restore', { name, to: row.digest, from: now.digest }).then(() => null)}>
   <p>The tag <strong>${name}</strong> will point to <code>${short(row.digest)}</code> in all regions.</p><//>`;
 
@@ -34,7 +34,7 @@ export function History({ name, canRollBack, done }) {
     ];
     return html`<${Table} of="History of ${name}" columns=${columns} rows=${rows} id=${row => row.number} />
       ${other && now.digest && html`<${Difference} repository=${told.repository} before=${other} now=${now.digest} />`}
-      <${Command} text="roadstead tag history ${name}">CLI equivalent:<//>`;
+      <${Command} text=${sh`roadstead tag history ${name}`}>CLI equivalent:<//>`;
   }}<//></section>`;
 }
 

@@ -4,7 +4,7 @@ import { html } from './vendor/preact-htm.js';
 import { call, named, useLive } from './api.js';
 import { covers } from './permissions.js';
 import { Action, Failure } from './ui.js';
-import { short } from './words.js';
+import { sh, short } from './words.js';
 
 /** @import { Fields } from './ui.js' */
 
@@ -32,11 +32,11 @@ export function Hold({ repository, digest, me, done }) {
     return null;
   };
   return html`<${Action} label=${hold ? 'Change hold …' : 'Place hold …'} title="Legal hold on ${title}"
-      command=${(/** @type {Fields} */ { until }) => `roadstead hold set ${name} --until ${until || 'DATE'}`}
+      command=${(/** @type {Fields} */ { until }) => sh`roadstead hold set ${name} --until ${until || 'DATE'}`}
       run=${(/** @type {Fields} */ { until }) => change('PUT', { until_ms: Date.parse(until) + DAY_MS })}>
       <p>No user or retention rule can delete the image until the hold ends. Only a registry administrator can shorten or release a hold.</p>
       <label>Last day of the hold (UTC)<input name="until" type="date" required min=${utcDate(Date.now())} max="9999-12-31" defaultValue=${lastDay} /></label><//>
     ${hold && me.administers.includes('*') && html`<${Action} danger label="Release hold …" title="Release the legal hold on ${title}" typed="release"
-      command="roadstead hold end ${name}" run=${() => change('DELETE')}><p>Users and retention rules can then delete the image.</p><//>`}
+      command=${sh`roadstead hold end ${name}`} run=${() => change('DELETE')}><p>Users and retention rules can then delete the image.</p><//>`}
     ${hold && html`<p class="quiet">Held through ${lastDay} (UTC) by ${hold.by}.</p>`}`;
 }

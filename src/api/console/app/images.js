@@ -6,7 +6,7 @@ import { LastPull } from './badges.js';
 import { ImageSearch } from './search.js';
 import { Repository, useDebounced, visibilityBadge } from './tags.js';
 import { Answer, Command, Table, Time } from './ui.js';
-import { bytes, number } from './words.js';
+import { bytes, number, sh } from './words.js';
 
 const PAGE = 50;
 
@@ -53,8 +53,8 @@ function Repositories({ me }) {
 
 const First = ({ me }) => html`<section class="empty"><h2>No images yet</h2>
   <p>Push your first image:</p>
-  ${me.kind && html`<${Command} text="docker login ${registryUrl.host}" />`}
-  <${Command} text="docker tag IMAGE ${registryUrl.host}/team/app:v1" />
-  <${Command} text="docker push ${registryUrl.host}/team/app:v1" /></section>`;
+  ${me.kind && html`<${Command} text=${sh`docker login ${registryUrl.host}`} />`}
+  <${Command} text=${sh`docker tag IMAGE ${registryUrl.host}/team/app:v1`} />
+  <${Command} text=${sh`docker push ${registryUrl.host}/team/app:v1`} /></section>`;
 
 export default ({ rest, me }) => rest ? html`<${Repository} name=${rest} me=${me} />` : html`<${Repositories} me=${me} />`;

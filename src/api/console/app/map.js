@@ -7,7 +7,7 @@ import { describeLinks } from './region-links.js';
 import { describeRegion } from './region-state.js';
 import { Icon, Shape } from './symbols.js';
 import { Command } from './ui.js';
-import { bytes, list } from './words.js';
+import { bytes, list, sh } from './words.js';
 
 /**
  * @import { Curve, Layout, Slot } from './map-layout.js'
@@ -91,7 +91,7 @@ function Legend({ status, links, descriptions }) {
 const MissingLocations = ({ names }) => html`<div class="unplaced">
   <p>To see a map, set the location of ${list(names)}. LOCATION is a city (frankfurt), a cloud region (us-east-1), or latitude and
     longitude (39.0,-77.5).</p>
-  <${Command} text="roadstead region place ${names[0]} LOCATION" /></div>`;
+  <${Command} text=${sh`roadstead region place ${names[0]} LOCATION`} /></div>`;
 
 /** @param {{ status: Status, rates: Rates }} props */
 export function RegionMap({ status, rates }) {

@@ -3,7 +3,7 @@
 import { html } from './vendor/preact-htm.js';
 import { call, named } from './api.js';
 import { Action } from './ui.js';
-import { commandOf, shellWord } from './words.js';
+import { commandOf, option, sh } from './words.js';
 
 /** @param {string} [text] */
 const split = (text = '') => text.split(/[\s,]+/).filter(Boolean);
@@ -15,7 +15,7 @@ const split = (text = '') => text.split(/[\s,]+/).filter(Boolean);
 export const fromField = text => split(text).length ? { from: split(text) } : {};
 
 /** @param {string} [text] */
-export const fromFlag = text => split(text).length ? ` --from ${shellWord(split(text).join(','))}` : '';
+export const fromOption = text => option('--from', split(text).join(','));
 
 /**
  * Renders the warnings in a response, or returns null if it has none.
@@ -30,8 +30,8 @@ export const NetworksField = ({ value }) => html`<label>Allowed networks (option
 /** @param {{name: string, kind: string, from?: string[], done: () => void}} props */
 export function LimitNetworks({ name, kind, from = [], done }) {
   /** @param {{from?: string, consent?: string}} fields */
-  const command = fields => `roadstead ${commandOf(kind)} limit ${shellWord(name)}${fromFlag(fields.from ?? from.join(',')) || ' --from any'}`
-    + (fields.consent ? ' --consent' : '');
+  const command = fields =>
+    sh`roadstead ${commandOf(kind)} limit ${name} --from ${split(fields.from ?? from.join()).join() || 'any'} ${option('--consent', Boolean(fields.consent))}`;
   /** @param {{from?: string, consent?: string}} fields */
   const run = async fields => warnings(await call('PUT', `/accounts/${named(name)}/networks?consent=${Boolean(fields.consent)}`, { from: split(fields.from) }));
   return html`<${Action} label="Networks …" submitLabel="Save" title="Limit ${name} to networks" done=${done} command=${command} run=${run}>

@@ -3,7 +3,7 @@
 import { html } from './vendor/preact-htm.js';
 import { basicAuth, call } from './api.js';
 import { Action } from './ui.js';
-import { shellWord } from './words.js';
+import { sh } from './words.js';
 
 /** @param {{ name: string }} props */
 export function ChangePassword({ name }) {
@@ -17,7 +17,7 @@ export function ChangePassword({ name }) {
     dispatchEvent(new CustomEvent('logged-out', { detail: 'Password changed. Log in with the new password.' }));
     return null;
   };
-  return html`<${Action} label="Change password …" title="Change your password" command="roadstead user password ${shellWord(name)}" run=${run}>
+  return html`<${Action} label="Change password …" title="Change your password" command=${sh`roadstead user password ${name}`} run=${run}>
     <label>Current password<input name="current" type="password" required autocomplete="current-password" /></label>
     <label>New password<input name="password" type="password" required minlength="8" autocomplete="new-password" /></label>
     <label>Repeat the password<input name="repeated" type="password" required autocomplete="new-password" /></label>

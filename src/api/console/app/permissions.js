@@ -3,7 +3,7 @@
 import { html } from './vendor/preact-htm.js';
 import { call } from './api.js';
 import { Action, Time } from './ui.js';
-import { commandOf, list, shellWord } from './words.js';
+import { commandOf, list, option, sh } from './words.js';
 
 /**
  * @import { Fields } from './ui.js'
@@ -45,10 +45,14 @@ const checkedRights = fields => Object.keys(RIGHTS).filter(right => fields[right
 /** @param {Fields} fields */
 const hasRights = fields => checkedRights(fields).length > 0;
 
+/** @param {string} [days] */
+export const expiryOption = days => option('--expires', days && `${days}d`);
+
 /** @param {Grantee} grantee @param {string} pattern @param {Fields} fields */
-const grantCommand = (grantee, pattern, fields) => `roadstead ${commandOf(noun(grantee))} grant ${shellWord(grantee.name)} `
-  + shellWord(`${pattern}:${checkedRights(fields).join() || 'PERMISSIONS'}`) + (fields.days ? ` --expires ${fields.days}d` : '')
-  + (fields.consent ? ' --consent' : '');
+function grantCommand(grantee, pattern, fields) {
+  const grant = `${pattern}:${checkedRights(fields).join() || 'PERMISSIONS'}`;
+  return sh`roadstead ${commandOf(noun(grantee))} grant ${grantee.name} ${grant} ${expiryOption(fields.days)} ${option('--consent', Boolean(fields.consent))}`;
+}
 
 /** @param {Grantee} grantee @param {string} pattern @param {Fields} fields @param {number | null} seconds */
 const putGrant = (grantee, pattern, fields, seconds = fields.days ? Number(fields.days) * DAY_SECONDS : null) =>
@@ -145,7 +149,7 @@ function GrantActions({ grantee, grant: { pattern, rights, expires_at_ms: expire
     label: 'Ungrant …',
     title: `Remove the permissions of ${grantee.name} on ${pattern}`,
     danger: true,
-    command: `roadstead ${commandOf(noun(grantee))} ungrant ${shellWord(grantee.name)} ${shellWord(pattern)}`,
+    command: sh`roadstead ${commandOf(noun(grantee))} ungrant ${grantee.name} ${pattern}`,
     run: () => call('DELETE', `${grantsPath(grantee)}?${new URLSearchParams({ pattern })}`).then(() => null),
     done,
     ...guardLockout(() => own, html`<p>The change takes effect in all regions on the next request. Other grants still apply.</p>`),
@@ -166,7 +170,7 @@ export function MemberActions({ group: { name, members, grants }, me, done }) {
   if (!grants.every(grant => me.administers.some(own => covers(own, grant.pattern)))) return null;
   /** @param {string} method @param {string} verb */
   const change = (method, verb) => ({
-    command: (/** @type {Fields} */ { user }) => `roadstead group ${verb} ${shellWord(name)} ${shellWord(user?.trim() || 'USER')}`,
+    command: (/** @type {Fields} */ { user }) => sh`roadstead group ${verb} ${name} ${user?.trim() || 'USER'}`,
     run: (/** @type {Fields} */ { user }) => call(method, `/groups/${encodeURIComponent(name)}/members/${encodeURIComponent(user.trim())}`).then(() => null),
     done,
   });

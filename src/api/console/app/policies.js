@@ -5,7 +5,7 @@ import { named, useLive } from './api.js';
 import { Blocks } from './blocks.js';
 import KEYS from './policy-keys.js';
 import { hasControl, readValue, valueFields, valueLabel } from './policy-value.js';
-import { RETENTION_KEYS, Retention, ownPrefixes, policyCommand, savePolicy, usePreview } from './retention.js';
+import { ACCESS_KEYS, RETENTION_KEYS, Retention, SIGNATURE_KEYS, ownPrefixes, policyCommand, savePolicy, usePreview } from './retention.js';
 import { Action, Answer, Command, Table } from './ui.js';
 
 // Retention rules have their own editor, which previews their deletions.
@@ -26,8 +26,9 @@ function Holds() {
       ['Description', ([key]) => KEYS[key]?.[1]]]} />`}<//>`}`;
 }
 
-// Changing `immutable` can expose tags to a retention rule.
-const needsPreview = ({ key }) => key === 'immutable';
+// Changing `immutable` can expose tags to a retention rule. Unsetting `visibility=private` can expose repositories.
+const needsPreview = ({ key, value }) => key === 'immutable' || SIGNATURE_KEYS.includes(key)
+  || ACCESS_KEYS.includes(key) && !(key === 'visibility' && value === 'private');
 
 function Change({ keys, prefix, done }) {
   const preview = usePreview();
@@ -38,7 +39,7 @@ function Change({ keys, prefix, done }) {
       <label>Key<select name="key">${keys.map(key => html`<option>${key}</option>`)}</select></label>
       <p class="quiet">${description}</p>
       ${valueFields({ key, label: hasControl(key) ? 'Value' : `Value: ${values}`, fields })}
-      ${needsPreview({ key }) && value && preview.view(proposal(fields))}`;
+      ${needsPreview({ key, value }) && value && preview.view(proposal(fields))}`;
   };
   const isReady = change => Boolean(change.value) && (!needsPreview(change) || preview.covers(change));
   return html`<${Action} label="Set policy …" title="Set policy" done=${done} opened=${preview.reset} ready=${fields => isReady(proposal(fields))}

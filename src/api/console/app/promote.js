@@ -3,7 +3,7 @@
 import { html } from './vendor/preact-htm.js';
 import { call } from './api.js';
 import { Action } from './ui.js';
-import { counted, shellWord, short } from './words.js';
+import { counted, sh, short } from './words.js';
 
 /**
  * @typedef {{administers: string[], kind: string | null, permissions: {pattern: string, rights: string[]}[]}} Me
@@ -57,7 +57,7 @@ function result({ repository, tag, digest, previous, attachments, changed }) {
 export function Promote({ repository, digest, tag, done }) {
   const source = `${repository}@${digest}`;
   /** @param {import('./ui.js').Fields} fields */
-  const command = fields => `roadstead image copy ${source} ${shellWord(destination(fields))}`;
+  const command = fields => sh`roadstead image copy ${source} ${destination(fields)}`;
   /** @param {import('./ui.js').Fields} fields @param {() => boolean} isOpen */
   const run = async (fields, isOpen) => result(await copy({ source, destination: destination(fields) }, isOpen));
   return html`<${Action} label="Promote …" title="Promote ${repository}${tag ? `:${tag}` : `@${short(digest)}`}"

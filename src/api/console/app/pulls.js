@@ -4,7 +4,7 @@ import { html } from './vendor/preact-htm.js';
 import { named, useLive } from './api.js';
 import { covers } from './permissions.js';
 import { Answer, Command, Failure, Table } from './ui.js';
-import { counted, number, short } from './words.js';
+import { counted, number, sh, short } from './words.js';
 
 /**
  * @typedef {{ day_ms: number, digest: string, account: string, subject: string, region: string, count: number, checks: number,
@@ -54,7 +54,7 @@ export function Pulls({ repository, digest, me }) {
   const live = useLive(mayRead && `/pulls/${named(name)}`);
   return mayRead && html`<section><h2>Pulls in the last 30 days</h2><${Answer} of=${live} what="pulls">${(/** @type {Found} */ found) => html`
     ${found.pulls.length ? Table({ of: 'Pulls', columns: COLUMNS, rows: found.pulls.slice(0, MAX_ROWS), stacked: true }) : html`<p>No pulls are recorded.</p>`}
-    ${found.refused.length > 0 && html`<${Command} text="roadstead image pulls ${name}">Some clients were refused, and may have used an upstream. List them:<//>`}
-    ${found.pulls.length > MAX_ROWS && html`<${Command} text="roadstead image pulls ${name}">These are the newest ${MAX_ROWS} rows. List all:<//>`}
+    ${found.refused.length > 0 && html`<${Command} text=${sh`roadstead image pulls ${name}`}>Some clients were refused, and may have used an upstream. List them:<//>`}
+    ${found.pulls.length > MAX_ROWS && html`<${Command} text=${sh`roadstead image pulls ${name}`}>These are the newest ${MAX_ROWS} rows. List all:<//>`}
     ${gapList(found, true)}`}<//></section>`;
 }

@@ -9,7 +9,7 @@ import { relaysBetween } from './region-links.js';
 import { describeRegion, hasCurrentCounts, isObserved, mayBeStale } from './region-state.js';
 import { Icon } from './symbols.js';
 import { Action, Bar, Command, Failure, Loading, Table, Time, withCode } from './ui.js';
-import { bytes, counted, duration, list, number } from './words.js';
+import { bytes, counted, duration, list, number, option, sh } from './words.js';
 
 /// Bytes a second between each two regions, by what was counted between two answers.
 function useRates(status) {
@@ -92,17 +92,22 @@ function Regions({ status, events, isAdmin, again }) {
 function AddRegion({ done }) {
   const add = async ({ name, role }) => {
     const made = await call('POST', `/regions/${name}/join-token`, { role });
-    const join = made.join.map(address => `--join ${address}`).join(' ');
-    const command = `roadstead serve --data-dir DIR --region ${name} --role ${role} --raft-profile ${made.raft_profile} `
-      + `--registry-listen 0.0.0.0:5000 --peer-listen 0.0.0.0:5010 --peer-advertise HOST:5010 ${join} --join-token ${made.token}`;
+    // Without TLS, the registry keeps its default address on loopback.
+    const servesClients = role !== 'witness', isLocal = servesClients && !made.registry_tls;
+    const registry = servesClients && made.registry_tls
+      ? ['--registry-listen', '0.0.0.0:5000', '--registry-cert', 'CERTIFICATE.pem', '--registry-key', 'KEY.pem'] : [];
+    const listeners = [...registry, '--peer-listen', '0.0.0.0:5010', '--peer-advertise', 'HOST:5010'];
+    const join = [...made.join.flatMap(address => option('--join', address)), ...option('--join-token', made.token)];
+    const command = sh`roadstead serve --data-dir DIR --region ${name} --role ${role} --raft-profile ${made.raft_profile} ${listeners} ${join}`;
     return html`<p>Run this command on the new machine. Replace DIR with its data directory and HOST with an address that other
       regions can reach. The join token is shown only once, admits one node as ${name}, and expires in 24 hours.</p>
       <${Command} text=${command} />
+      ${isLocal && html`<p>The command serves clients only on 127.0.0.1. To serve other machines, add <code>--registry-listen</code> and set up TLS.</p>`}
       <${Survives} change=${made} />
       <p>The region appears on this page when it joins.</p>`;
   };
   return html`<${Action} label="Add region …" title="Add region" run=${add} done=${done}
-    command=${({ name, role }) => `roadstead region add ${name || 'NAME'} --role ${role ?? 'voter'}`}>
+    command=${({ name, role }) => sh`roadstead region add ${name || 'NAME'} --role ${role ?? 'voter'}`}>
     <label>Name<input name="name" required pattern="[a-z0-9]([a-z0-9\\-]*[a-z0-9])?" maxlength="40" placeholder="eu-west" /></label>
     <label>Role<select name="role"><option value="voter">voter: stores images and votes</option>
       <option value="learner">learner: stores images</option><option value="witness">witness: votes only</option></select></label>
@@ -152,7 +157,7 @@ function Region({ name, status, isAdmin }) {
     <dl class="facts">${facts.map(([what, fact]) => html`<div><dt>${what}</dt><dd>${fact}</dd></div>`)}</dl>
     ${isAdmin && html`<h2>Actions</h2><${Changes} region=${region} status=${status} done=${live.again} />`}
     ${isAdmin && region.role !== 'witness' && html`<p><a href="#/risk/${name}">View the impact of losing ${name}</a></p>`}
-    <${Command} text="roadstead region show ${name}">CLI equivalent:<//>`;
+    <${Command} text=${sh`roadstead region show ${name}`}>CLI equivalent:<//>`;
 }
 
 function Changes({ region, status, done }) {
@@ -164,30 +169,30 @@ function Changes({ region, status, done }) {
   return html`${warnings.map(warning => html`<p class="warning" role="alert">${withCode(warning)}</p>`)}
   <div class="buttons left">
     ${region.drain
-      ? html`<${Action} label="Resume" title="Resume ${name}" command="roadstead region resume ${name}"
+      ? html`<${Action} label="Resume" title="Resume ${name}" command=${sh`roadstead region resume ${name}`}
           run=${() => call('POST', `${at}/resume`).then(() => null)} done=${done}><p>Stops the drain. Replicas in this region count toward replication targets again.</p><//>`
-      : html`<${Action} label="Drain …" title="Drain ${name}" command="roadstead region drain ${name} --grace 10m" done=${done}
+      : html`<${Action} label="Drain …" title="Drain ${name}" command=${sh`roadstead region drain ${name} --grace 10m`} done=${done}
           run=${() => call('POST', `${at}/drain`, { grace_seconds: 600 }).then(setDrained).then(() => null)}>
           <p>Replicas in this region stop counting toward replication targets and are recreated in other regions.
             The region accepts pushes for another 10 minutes. Use Resume to undo the drain.</p><//>`}
     <${Action} label="Maintenance …" submitLabel="Start maintenance" title="Put ${name} into maintenance" done=${done}
-      command=${({ hours }) => `roadstead maintenance start ${name} --for ${hours || 4}h`}
+      command=${({ hours }) => sh`roadstead maintenance start ${name} --for ${hours || 4}h`}
       run=${({ hours }) => call('PUT', '/maintenance', { region: name, seconds: hours * 3600 })
         .then(started => started?.effects?.length ? html`${started.effects.map(effect => html`<p class="warning">${withCode(effect)}</p>`)}` : null)}>
       <p>The region gives up leadership, and load balancers route clients to other regions.
         Only one region can be in maintenance at a time.</p>
-      <label>Maximum duration (hours)<input name="hours" type="number" min="1" max="24" value="4" required /></label><//>
+      <label>Maximum duration (hours)<input name="hours" type="number" min="1" max="24" defaultValue="4" required /></label><//>
     ${region.role !== 'learner' && html`<${Action} label=${isPreferred ? 'Clear preferred leader' : 'Prefer as leader …'}
       title=${isPreferred ? 'Clear preferred leader' : `Make ${name} the preferred leader`} done=${done}
-      command="roadstead region prefer ${isPreferred ? '--none' : name}"
+      command=${sh`roadstead region prefer ${isPreferred ? ['--none'] : name}`}
       run=${() => (isPreferred ? call('DELETE', '/preferred-leader') : call('PUT', '/preferred-leader', { region: name })).then(() => null)}>
       <p>Pushes are fastest near the leader.</p><//>`}
     ${region.role !== 'witness' && html`<${Action} label="Change to ${other} …" title="Change ${name} to a ${other}" done=${done}
-      command="roadstead region ${other === 'voter' ? 'promote' : 'demote'} ${name}"
+      command=${sh`roadstead region ${other === 'voter' ? 'promote' : 'demote'} ${name}`}
       run=${async () => html`<${Survives} change=${await call('PUT', `${at}/role`, { role: other })} />`}>
       <p>Voters and learners both store images. Only voters elect the leader.</p><//>`}
     <${Action} label="Set location …" title="Set the location of ${name}" done=${done}
-      command=${({ place }) => `roadstead region place ${name} ${place || 'PLACE'}`}
+      command=${({ place }) => sh`roadstead region place ${name} ${place || 'PLACE'}`}
       run=${({ place }) => call('PUT', `${at}/place`, { place }).then(() => null)}>
       <label>City (frankfurt), cloud region (eu-central-1), or latitude and longitude (50.1,8.7)
         <input name="place" required /></label><//>
@@ -205,7 +210,7 @@ function Remove({ name, done }) {
   };
   const why = plan?.refused ?? (plan?.waits_for.length ? `Removal is blocked: ${list(plan.waits_for)}. Drain the region first.` : null);
   return html`<${Action} danger label="Remove …" title="Permanently remove ${name}" typed=${name} done=${done} opened=${load}
-    command="roadstead region remove ${name}" run=${() => call('DELETE', `/regions/${name}`).then(() => null)}>
+    command=${sh`roadstead region remove ${name}`} run=${() => call('DELETE', `/regions/${name}`).then(() => null)}>
     <p>The region leaves the cluster and its node shuts down. It can rejoin only as a new region.</p>
     <${Failure} problem=${problem} />
     ${why && html`<p class="warning">${why}</p>`}

@@ -1,9 +1,9 @@
 // Lists, runs and edits replication rules.
 
 import { html, useState } from './vendor/preact-htm.js';
-import { call, useLive } from './api.js';
+import { ONLY_NEW, call, useLive } from './api.js';
 import { Action, Answer, Command, Table, Time, withCode } from './ui.js';
-import { bytes, counted, duration, number, shellWord } from './words.js';
+import { bytes, counted, duration, number, sh } from './words.js';
 
 /**
  * @import { Column, Fields } from './ui.js'
@@ -51,7 +51,7 @@ function options(changed) {
   const schedules = changed.filter(([key]) => key === 'every_seconds' || key === 'cron');
   const replaced = schedules.length > 1 && schedules.find(([, value]) => !value);
   return changed.filter(change => change !== replaced).flatMap(([key, value]) => (Array.isArray(value) && value.length ? value : [String(value)])
-    .map(item => ` --${OPTIONS[key] ?? key}=${shellWord(key === 'every_seconds' ? `${item}s` : item)}`)).join('');
+    .map(item => `--${OPTIONS[key] ?? key}=${key === 'every_seconds' ? `${item}s` : item}`));
 }
 
 /** @param {Fields} fields @param {Settings} rule */
@@ -77,21 +77,17 @@ function settingsFields(fields, rule) {
     <label><input type="checkbox" name="only_new" defaultChecked=${rule.only_new} /> Never update a tag that exists at the target</label>`;
 }
 
-/** @param {string} name @param {Fields} fields @param {Settings} before */
-const save = (name, fields, before) => call('PUT', rulePath(name),
-  { ...Object.fromEntries(changes(fields, before)), direction: fields.direction, password: fields.password || undefined }).then(() => null);
+/** @param {string} name @param {Fields} fields @param {Settings} before @param {Record<string, string>} [headers] */
+const save = (name, fields, before, headers) => call('PUT', rulePath(name),
+  { ...Object.fromEntries(changes(fields, before)), direction: fields.direction, password: fields.password || undefined }, headers).then(() => null);
 
-/** @param {{ rules: Rule[], done: () => void }} props */
-function Add({ rules, done }) {
+/** @param {{ done: () => void }} props */
+function Add({ done }) {
   /** @param {Fields} fields */
-  const command = fields => `roadstead replication add ${shellWord(fields.name?.trim() || 'NAME')} ${fields.direction ?? 'import'} `
-    + shellWord(fields.remote?.trim() || 'REMOTE') + options(changes(fields, DEFAULTS).filter(([key]) => key !== 'remote'));
+  const command = fields => sh`roadstead replication add ${fields.name?.trim() || 'NAME'} ${fields.direction ?? 'import'} ${
+    fields.remote?.trim() || 'REMOTE'} ${options(changes(fields, DEFAULTS).filter(([key]) => key !== 'remote'))}`;
   /** @param {Fields} fields */
-  const run = async fields => {
-    const name = fields.name.trim();
-    if (rules.some(rule => rule.name === name)) throw new Error(`A rule named ${name} already exists. Edit it, or choose another name.`);
-    return save(name, fields, DEFAULTS);
-  };
+  const run = fields => save(fields.name.trim(), fields, DEFAULTS, ONLY_NEW);
   return html`<${Action} label="Add rule …" title="Add replication rule" command=${command} run=${run} done=${done}>${(/** @type {Fields} */ fields) => html`
     <label>Rule name<input name="name" required autocomplete="off" autocapitalize="off" /></label>
     <label>Direction<select name="direction"><option value="import">Import</option><option value="export">Export</option></select></label>
@@ -104,16 +100,16 @@ function Actions({ rule, done }) {
   const [before, setBefore] = useState(rule);
   const { name, paused, direction } = rule, path = rulePath(name), toggle = paused ? 'Resume' : 'Pause';
   return html`<div class="buttons left">
-    <${Action} label="Run …" title="Run ${name} now" command="roadstead replication run ${name}" done=${done}
+    <${Action} label="Run …" title="Run ${name} now" command=${sh`roadstead replication run ${name}`} done=${done}
       run=${() => call('POST', `${path}/run`).then(() => null)}><p>The run starts as soon as a region is available.</p><//>
-    <${Action} label="${toggle} …" title="${toggle} ${name}" command="roadstead replication set ${name} --paused=${!paused}" done=${done}
+    <${Action} label="${toggle} …" title="${toggle} ${name}" command=${sh`roadstead replication set ${name} --paused=${!paused}`} done=${done}
       run=${() => call('PUT', path, { paused: !paused }).then(() => null)}>
       <p>${paused ? 'The rule runs on its schedule again.' : 'Pausing suspends the schedule and cancels a run in progress.'}</p><//>
     <${Action} label="Edit …" submitLabel="Save" title="Edit ${name}" opened=${() => setBefore(rule)} done=${done}
-      command=${(/** @type {Fields} */ fields) => `roadstead replication set ${name}${options(changes(fields, before))}`}
+      command=${(/** @type {Fields} */ fields) => sh`roadstead replication set ${name} ${options(changes(fields, before))}`}
       run=${(/** @type {Fields} */ fields) => save(name, fields, before)}>
       ${(/** @type {Fields} */ fields) => settingsFields({ ...fields, direction }, before)}<//>
-    <${Action} danger label="Remove …" title="Remove ${name}" command="roadstead replication remove ${name}" done=${done}
+    <${Action} danger label="Remove …" title="Remove ${name}" command=${sh`roadstead replication remove ${name}`} done=${done}
       run=${() => call('DELETE', path).then(() => null)}><p>A run in progress is canceled. Copied images are kept.</p><//></div>`;
 }
 
@@ -145,7 +141,7 @@ export default function ReplicationPage() {
     ['Status', status, 'wrap'],
     ['Actions', rule => html`<${Actions} rule=${rule} done=${live.again} />`],
   ];
-  return html`<div class="title"><h1>Replication rules</h1>${live.data && html`<${Add} rules=${live.data.rules} done=${live.again} />`}</div>
+  return html`<div class="title"><h1>Replication rules</h1>${live.data && html`<${Add} done=${live.again} />`}</div>
     <p>Rules import images from, or export images to, a remote registry.</p>
     ${Answer({ of: live, what: 'replication rules', children: ({ rules }) => rules.length
       ? Table({ of: 'Replication rules', columns, rows: rules, id: rule => rule.name, stacked: true })

@@ -4,7 +4,7 @@ import { html, useState } from './vendor/preact-htm.js';
 import { call, named, useLive } from './api.js';
 import { readValue, valueFields } from './policy-value.js';
 import { Action, Answer, Failure, Table, Time, withCode } from './ui.js';
-import { counted, number, shellWord } from './words.js';
+import { counted, number, sh } from './words.js';
 
 /**
  * @import { Problem } from './api.js'
@@ -14,6 +14,7 @@ import { counted, number, shellWord } from './words.js';
  * @typedef {Record<string, { value: string, from: string | null }>} Effective
  * @typedef {{ effective: Effective, warnings: string[], deletions?: Deletions }} Change
  * @typedef {{ prefix: string, set: Record<string, string>, effective: Effective, editable_keys: string[], preview?: Change }} Policy
+ * @typedef {{ repositories: number, is_capped: boolean, suggestion: string | null }} Coverage
  * @typedef {{ key: string, title: string, label: string, help: string }} Rule
  * @typedef {{ prefix: string, key: string, value: string }} Proposal A policy change. An empty value unsets the key.
  */
@@ -24,13 +25,30 @@ const RULES = [
     help: 'A tag is deleted unless a rule keeps it. For example, `v*,*:newest=10,*:pulled=90d` keeps releases, the 10 newest images and '
       + 'tags that were used in the last 90 days. Enter `all` to turn the rule off, or leave the field empty to inherit it.' },
   { key: 'untagged', title: 'Untagged images', label: 'Delete untagged images',
-    help: 'An untagged image expires even if clients still pull it by digest.' },
+    help: 'An untagged image expires once no client has pulled it for this long.' },
 ];
 export const RETENTION_KEYS = RULES.map(rule => rule.key);
+/** The keys that decide who can pull without a login. */
+export const ACCESS_KEYS = ['visibility', 'anonymous-from'];
+/** The keys that can leave a prefix without a trusted signer, which blocks every pull. */
+export const SIGNATURE_KEYS = ['unsigned', 'signed-by'];
 const MAX_LISTED_DELETIONS = 500;
+
+/** @param {string[]} warnings @param {string} otherwise */
+const warningsOr = (warnings, otherwise) => warnings.length ? warnings.map(warning => html`<p class="warning response">${withCode(warning)}</p>`)
+  : html`<p>${otherwise}</p>`;
+
+/** @param {{ prefix: string, coverage: Coverage, warnings: string[] }} props */
+function AccessPreview({ prefix, coverage: { repositories, is_capped: isCapped, suggestion }, warnings }) {
+  const covered = repositories ? `${isCapped ? 'more than ' : ''}${counted(repositories, 'repository', 'repositories')}` : 'no repository yet';
+  return html`<p class="response"><strong>${prefix} covers ${covered}.</strong>${suggestion && ` Did you mean ${suggestion.replace(/\/\*$/, '')}?`}</p>
+    ${warningsOr(warnings, 'No existing private repository becomes public.')}
+    <p class="quiet">The policy also applies to repositories that are created later.</p>`;
+}
 
 /** @param {{ prefix: string, key: string, change: Change }} props */
 function Preview({ prefix, key, change: { effective, warnings, deletions } }) {
+  if (SIGNATURE_KEYS.includes(key)) return warningsOr(warnings, 'The change blocks no tag that can be pulled now.');
   const items = deletions?.items ?? [];
   const { value, from } = effective[key];
   let summary = `${counted(items.length, 'untagged image')} would be deleted.`;
@@ -47,40 +65,49 @@ function Preview({ prefix, key, change: { effective, warnings, deletions } }) {
     ${from && from !== prefix && html`<p>${prefix} would inherit <code>${key}=${value}</code> from ${from}.</p>`}
     ${warnings.map(warning => html`<p class="warning response">${withCode(warning)}</p>`)}
     ${deletions?.needs_confirmation && html`<p class="warning">Automatic runs skip this deletion, because it is too large or the rule looks like a mistake. After saving, approve the
-      deletion with <code>roadstead retention run ${shellWord(prefix)}</code>.</p>`}
+      deletion with <code>${sh`roadstead retention run ${prefix}`}</code>.</p>`}
     ${items.length > 0 && Table({ of: 'Planned deletions', columns, rows: items.slice(0, MAX_LISTED_DELETIONS) })}
     ${items.length > MAX_LISTED_DELETIONS && html`<p class="quiet">Showing the first ${MAX_LISTED_DELETIONS}. To list all, add
       ${' '}<code>--dry-run</code> to the command below.</p>`}`;
 }
 
 /** @param {Proposal} proposal */
-export const policyCommand = ({ prefix, key, value }) => value ? `roadstead policy set ${shellWord(prefix)} ${shellWord(`${key}=${value}`)}`
-  : `roadstead policy unset ${shellWord(prefix)} ${key}`;
+export const policyCommand = ({ prefix, key, value }) => value ? sh`roadstead policy set ${prefix} ${`${key}=${value}`}`
+  : sh`roadstead policy unset ${prefix} ${key}`;
 
 /** @param {Proposal} proposal */
 export const savePolicy = ({ prefix, key, value }) => (value ? call('PUT', `/policies/${named(prefix)}`, { [key]: value })
   : call('DELETE', `/policies/${named(prefix)}?key=${key}`)).then(() => null);
 
-/** Returns a dialog's preview of deletions: `view` renders it, and `covers` returns whether it shows the given proposal. */
+/** Returns a dialog's preview of a policy change: `view` renders it, and `covers` returns whether it shows the given proposal. */
 export function usePreview() {
-  const [preview, setPreview] = useState(/** @type {{ path?: string, change?: Change, problem?: Problem }} */ ({}));
+  const [preview, setPreview] = useState(/** @type {{ path?: string, change?: Change, coverage?: Coverage, problem?: Problem }} */ ({}));
   /** @param {Proposal} proposal */
   const pathOf = ({ prefix, key, value }) => `/policies/${named(prefix)}?${new URLSearchParams(value ? { set: `${key}=${value}` } : { unset: key })}`;
-  /** @param {string} path */
-  const load = async path => {
-    const pending = { path };
+  /** @param {Proposal} proposal */
+  const evaluate = async proposal => {
+    const { prefix, preview: change } = /** @type {Policy} */ (await call('GET', pathOf(proposal)));
+    if (!ACCESS_KEYS.includes(proposal.key)) return { change };
+    const query = new URLSearchParams({ name: prefix === '*' ? prefix : `${prefix}/*` });
+    return { change, coverage: /** @type {Coverage} */ (await call('GET', `/names?${query}`)) };
+  };
+  /** @param {Proposal} proposal */
+  const load = async proposal => {
+    const path = pathOf(proposal), pending = { path };
     setPreview(pending);
-    const result = await /** @type {Promise<Policy>} */ (call('GET', path)).then(policy => ({ change: policy.preview }), problem => ({ problem }));
+    const result = await evaluate(proposal).catch(problem => ({ problem }));
     setPreview(current => current === pending ? { path, ...result } : current);
   };
   /** @param {Proposal} proposal */
   const view = proposal => {
     const current = preview.path === pathOf(proposal) ? preview : undefined;
     /** @param {Event & { currentTarget: { form: HTMLFormElement } }} event */
-    const start = event => event.currentTarget.form.reportValidity() && load(pathOf(proposal));
+    const start = event => event.currentTarget.form.reportValidity() && load(proposal);
+    const { change, coverage } = current ?? {};
     return html`<button type="button" onClick=${start}>Preview</button>
       ${Failure({ problem: current?.problem })}
-      <div class="preview" aria-live="polite">${current?.change ? Preview({ ...proposal, change: current.change })
+      <div class="preview" aria-live="polite">${change && coverage ? AccessPreview({ ...proposal, coverage, warnings: change.warnings })
+        : change ? Preview({ ...proposal, change })
         : !current?.problem && html`<p class="quiet">${current ? 'Evaluating …' : 'Preview the change before you save it.'}</p>`}</div>`;
   };
   return { view, reset: () => setPreview({}), covers: (/** @type {Proposal} */ proposal) => preview.path === pathOf(proposal) && Boolean(preview.change) };
@@ -89,16 +116,21 @@ export function usePreview() {
 /** @param {{ policy: Policy, rule: Rule, done: () => void }} props */
 function Edit({ policy: { prefix, set }, rule, done }) {
   const { key } = rule, preview = usePreview();
+  // Polling must not change the selection in an open form.
+  const [stored, setStored] = useState(set[key]);
   /** @param {Fields} fields */
   const proposal = fields => ({ prefix, key, value: readValue(key, fields) });
   /** @param {Fields} fields */
-  const form = fields => html`${valueFields({ key, label: rule.label, fields, stored: set[key], emptyOption: 'Inherit from the parent prefix' })}
+  const form = fields => html`${valueFields({ key, label: rule.label, fields, stored, emptyOption: 'Inherit from the parent prefix' })}
     <p class="quiet">${withCode(rule.help)} A changed rule first runs after one hour.</p>${preview.view(proposal(fields))}`;
   return html`<${Action} ...${/** @satisfies {Parameters<typeof Action>[0]} */ ({
     label: 'Edit …',
     submitLabel: 'Save',
     title: `Edit retention of ${rule.title.toLowerCase()} for ${prefix === '*' ? 'all repositories' : prefix}`,
-    opened: preview.reset,
+    opened: () => {
+      setStored(set[key]);
+      preview.reset();
+    },
     ready: fields => preview.covers(proposal(fields)),
     command: fields => policyCommand(proposal(fields)),
     run: fields => savePolicy(proposal(fields)),

@@ -5,7 +5,7 @@ import { useLive } from './api.js';
 import { Impact } from './impact.js';
 import { FailoverPaths, InUseAtRisk } from './in-use.js';
 import { Answer, Command } from './ui.js';
-import { bytes, counted, duration, list } from './words.js';
+import { bytes, counted, duration, list, sh } from './words.js';
 
 function Repair({ status }) {
   if (!status || status.isOutdated) return null;
@@ -30,9 +30,9 @@ function Loss({ of }) {
     ${unavailable.length > 0 && html`<p>Already unavailable: ${unavailable.join(', ')}. Tags that only those regions store are listed under them.</p>`}</section>
     ${tags.length > 0 && html`<h2>Tags at risk in ${lose}</h2>
       <ul class="columns">${tags.map(tag => html`<li><a href="#/image/${tag}">${tag}</a></li>`)}</ul>
-      ${!unavailable.length && html`<${Command} text="roadstead policy set ${tags[0].split(':')[0]} copies=2">Store two replicas of a repository:<//>`}
+      ${!unavailable.length && html`<${Command} text=${sh`roadstead policy set ${tags[0].split(':')[0]} copies=2`}>Store two replicas of a repository:<//>`}
       <p class="quiet">To protect a single image, open it and replicate it to another region.</p>`}
-    <${Command} text="roadstead risk --lose ${lose}">CLI equivalent:<//>`;
+    <${Command} text=${sh`roadstead risk --lose ${lose}`}>CLI equivalent:<//>`;
 }
 
 export default function RiskPage({ status, rest }) {

@@ -4,7 +4,7 @@ import { html } from './vendor/preact-htm.js';
 import { parseAttachedTag } from './attachments.js';
 import { Pager, usePage } from './pager.js';
 import { Answer, Command, Table, Time } from './ui.js';
-import { list, shellWord, short } from './words.js';
+import { list, option, sh, short } from './words.js';
 
 /**
  * @typedef {{ repository: string, digest: string, tags: string[], indexes: { tags: string[] }[], has_more_references: boolean,
@@ -58,5 +58,5 @@ export function ImageSearch({ text }) {
       ${oldestScan && html`<p class="quiet">Images whose scans did not find ${cve} are omitted. The oldest of those scans ran ${Time({ at: oldestScan })}.</p>`}`;
   };
   return html`<h2>Matching images</h2>${Answer({ of: page, what: 'images', children: results })}<${Pager} page=${page} of="images" />
-    <${Command} text="roadstead image find ${cve ? `--cve ${cve}` : shellWord(text)}">CLI equivalent:<//>`;
+    <${Command} text=${sh`roadstead image find ${cve ? option('--cve', cve) : text}`}>CLI equivalent:<//>`;
 }

@@ -3,7 +3,7 @@
 import { html, useState } from './vendor/preact-htm.js';
 import { call, useLive } from './api.js';
 import { Action, Answer, Bar, Command, Failure, Table, Time } from './ui.js';
-import { bytes, counted, duration, number } from './words.js';
+import { bytes, counted, duration, number, option, sh } from './words.js';
 
 const WHY = { grace: 'in grace period', linked: 'awaiting a manifest', receipt: 'reserved for a push', 'in-use': 'in use' };
 
@@ -55,7 +55,7 @@ function Scrub() {
   return html`<h2>Integrity check (scrub)</h2><p>Each region periodically verifies its blobs and repairs corrupt or missing replicas.</p>
     <${Answer} of=${live} what="integrity check status">${told => html`
       <div class="buttons left"><${Action} label="Run check now …" title="Run integrity check" done=${live.again}
-        command=${({ region }) => `roadstead scrub run${region ? ` --region ${region}` : ''}`}
+        command=${({ region }) => sh`roadstead scrub run ${option('--region', region)}`}
         run=${({ region }) => call('POST', `/scrub/run${region ? `?region=${region}` : ''}`).then(() => null)}>
         <label>Region<select name="region"><option value="">All regions</option>${told.regions.map(row => html`<option>${row.name}</option>`)}</select></label><//></div>
       <${Table} of="Integrity checks" columns=${columns} rows=${told.regions} />

@@ -10,7 +10,7 @@ import { Pager, usePage } from './pager.js';
 import { Promote, mayPromote } from './promote.js';
 import { usePullCounts } from './pulls.js';
 import { Answer, Command, Table, Time } from './ui.js';
-import { bytes, counted, shellWord, short } from './words.js';
+import { bytes, counted, sh, short } from './words.js';
 
 /**
  * @typedef {{tag: string, digest: string, bytes: number | null, platforms: string[], pushed_at_ms: number, pushed_by: string,
@@ -97,7 +97,7 @@ function Summary({ name, latest, isSearching }) {
   if (!page) return null;
   const tag = page.tags.find(row => row.platforms.length && !parseAttachedTag(row.tag) && row.badges?.decision !== 'deny')?.tag;
   return html`${page.description && html`<p>${page.description}</p>`}<${Visibility} page=${page} />
-    ${tag && html`<${Command} text="docker pull ${registryUrl.host}/${name}:${tag}" />`}
+    ${tag && html`<${Command} text=${sh`docker pull ${registryUrl.host}/${name}:${tag}`} />`}
     <p class="quiet">${counted(page.manifests, 'manifest')}. Last pull: <${LastPull} at=${page.pulled_at_ms} />.
       ${' '}The last pull of each image is accurate to a day.</p>`;
 }
@@ -133,6 +133,6 @@ export function Repository({ name, me }) {
         ${page.tags.length ? html`<${Tags} name=${name} page=${page} me=${me} reload=${tags.again} onDeleted=${onDeleted} />`
           : html`<p>${empty}</p>`}`}<//>
       <${Pager} page=${tags} of="tags" />`}
-    <${Command} text="roadstead image list ${name} --sort ${sort}${search && ` --search=${shellWord(search)}`}">CLI equivalent:<//>
+    <${Command} text=${sh`roadstead image list ${name} --sort ${sort} ${search ? [`--search=${search}`] : []}`}>CLI equivalent:<//>
     <${RecycleBin} repository=${name} page=${bin} done=${onRestored} />`;
 }

@@ -41,7 +41,7 @@ function Copy({ text, what = 'command' }) {
 }
 
 /// The command line that does or says the same.
-export const Command = ({ text, children }) => html`
+export const Command = ({ text, children }) => text && html`
   <div class="command">${children && html`<span class="quiet">${children}</span>`}
     <code tabindex="0">${text}</code><${Copy} text=${text} /></div>`;
 
@@ -74,6 +74,10 @@ export function Action({ label, submitLabel, title, command, typed, opened, read
   useEffect(() => {
     if (!isOpen) return;
     dialog.current.showModal();
+    // An input follows its default until its value is assigned, and a poll can change the default.
+    for (const input of form.current.querySelectorAll('input')) {
+      Object.assign(input, input.type === 'checkbox' ? { checked: input.checked } : { value: input.value });
+    }
     read();
   }, [isOpen]);
   const open = () => {

@@ -1,37 +1,37 @@
 // Registries of others whose images are kept here.
 
 import { html } from './vendor/preact-htm.js';
-import { call, named, useLive } from './api.js';
+import { ONLY_NEW, call, named, useLive } from './api.js';
 import { Action, Answer, Command, Table, Time } from './ui.js';
-import { bytes, duration, number } from './words.js';
+import { bytes, duration, number, option, sh } from './words.js';
 
 const limits = row => [row.keep_seconds && `${duration(row.keep_seconds)} without a pull`, row.max_bytes && bytes(row.max_bytes)]
   .filter(Boolean).join(', ') || 'no limit';
 const left = row => row.allowances.map(it => `${it.region}: ${number(it.left)} of ${number(it.most)}`).join(', ') || '–';
 
 const Add = ({ done }) => html`<${Action} label="Add upstream …" title="Add upstream registry" done=${done}
-  command=${it => `roadstead upstream add ${it.name || 'hub'} ${it.registry || 'docker.io'}`}
+  command=${it => sh`roadstead upstream add ${it.name || 'hub'} ${it.registry || 'docker.io'} ${option('--registry-user', it.user)}`}
   run=${it => call('PUT', `/upstreams/${named(it.name)}`, {
-    registry: it.registry, ...it.user && { user: it.user, password: it.password } }).then(() => null)}>
+    registry: it.registry, ...it.user && { user: it.user, password: it.password } }, ONLY_NEW).then(() => null)}>
   <label>Registry<input name="registry" required placeholder="docker.io" /></label>
   <label>Local prefix<input name="name" required placeholder="hub" /></label>
   <label>Username (optional)<input name="user" autocomplete="off" /></label>
   <label>Password (optional)<input name="password" type="password" autocomplete="new-password" /></label><//>`;
 
-const Test = ({ name, done }) => html`<${Action} label="Test" title="Test connection to ${name}" done=${done} command="roadstead upstream test ${name}"
+const Test = ({ name, done }) => html`<${Action} label="Test" title="Test connection to ${name}" done=${done} command=${sh`roadstead upstream test ${name}`}
   run=${() => call('POST', `/upstreams/${named(name)}/test`).then(({ why }) => why ? html`<p class="warning">${why}</p>` : html`<p>Connection successful.</p>`)}>
   <p>Checks that the upstream is reachable and accepts the credentials.</p><//>`;
 
 const Pinned = ({ row: { prefix, pins } }) => pins.map(({ image, platforms }) => html`<div><code>${prefix}/${image}</code> ${platforms.join(', ')}</div>`);
 
 const Pin = ({ row: { name, prefix, pins }, done }) => html`<${Action} label="Pin …" title="Pin image" done=${done}
-  command=${it => `roadstead upstream pin ${prefix}/${it.image || 'library/nginx:1.29'}`}
+  command=${it => sh`roadstead upstream pin ${prefix}/${it.image || 'library/nginx:1.29'}`}
   run=${it => call('PUT', `/upstreams/${named(name)}`, { pins: [...pins.filter(pin => pin.image !== it.image), { image: it.image }] }).then(() => null)}>
   <label>Image name in ${name}<input name="image" required placeholder="library/nginx:1.29" /></label>
   <p>Pinned images are fetched in advance, kept up to date and never evicted.</p><//>`;
 
 const Remove = ({ row: { name, prefix }, done }) => html`<${Action} label="Remove …" title="Remove upstream ${name}" done=${done}
-  command="roadstead upstream remove ${name}" run=${() => call('DELETE', `/upstreams/${named(name)}`).then(() => null)}>
+  command=${sh`roadstead upstream remove ${name}`} run=${() => call('DELETE', `/upstreams/${named(name)}`).then(() => null)}>
   <p>Cached images remain under ${prefix}/.</p><//>`;
 
 const state = transfer => {

@@ -1,9 +1,9 @@
 // Who is told what happens to images, and how far each was told.
 
 import { html } from './vendor/preact-htm.js';
-import { call, named, useLive } from './api.js';
+import { ONLY_NEW, call, named, useLive } from './api.js';
 import { Action, Answer, Command, Table, Time } from './ui.js';
-import { counted, shellWord } from './words.js';
+import { counted, option, sh } from './words.js';
 
 const KINDS = { push: 'Image pushed', delete: 'Image deleted', whole: 'Image replicated to a region', pullable: 'Image passed the pull policies' };
 const DEFAULT_KINDS = ['push', 'delete', 'whole'];
@@ -11,9 +11,11 @@ const DEFAULT_KINDS = ['push', 'delete', 'whole'];
 const chosen = it => Object.keys(KINDS).filter(kind => it[kind]);
 
 const Add = ({ done }) => html`<${Action} label="Add webhook …" title="Add webhook" done=${done}
-  command=${it => `roadstead webhook add ${shellWord(it.name || 'NAME')} ${shellWord(it.url || 'URL')} --format ${it.format || 'harbor'}${it.prefix ? ` --prefix ${shellWord(it.prefix)}` : ''}${chosen(it).length ? ` --events ${chosen(it)}` : ''}${it.secret ? ' --secret-stdin' : ''}${it.authorization ? ' --authorization-stdin' : ''}`}
+  command=${it => sh`roadstead webhook add ${it.name || 'NAME'} ${it.url || 'URL'} --format ${it.format || 'harbor'} ${[
+    ...option('--prefix', it.prefix), ...option('--events', chosen(it).join()),
+    ...option('--secret-stdin', Boolean(it.secret)), ...option('--authorization-stdin', Boolean(it.authorization))]}`}
   run=${it => call('PUT', `/webhooks/${named(it.name)}`, { url: it.url, format: it.format, prefix: it.prefix || '*', secret: it.secret || undefined,
-    authorization: it.authorization || undefined, events: chosen(it) }).then(() => null)}>
+    authorization: it.authorization || undefined, events: chosen(it) }, ONLY_NEW).then(() => null)}>
   <label>Name<input name="name" required placeholder="ci" /></label>
   <label>Endpoint URL<input name="url" type="url" required placeholder="https://hooks.example.com/registry" /></label>
   <label>Payload format<select name="format"><option value="harbor">Harbor (Flux, Argo CD, Kargo)</option>
@@ -28,7 +30,7 @@ const deliver = path => call('POST', path).then(({ status, response, error }) =>
   ? html`<p class="warning response">Delivery failed: ${error}</p>`
   : html`<p>The endpoint accepted the event with HTTP ${status}.</p>${response && html`<p class="response"><code>${response}</code></p>`}`);
 
-const Test = ({ row: { name } }) => html`<${Action} label="Test" title="Send a test event to ${name}" command="roadstead webhook test ${name}"
+const Test = ({ row: { name } }) => html`<${Action} label="Test" title="Send a test event to ${name}" command=${sh`roadstead webhook test ${name}`}
   run=${() => deliver(`/webhooks/${named(name)}/test`)}>
   <p>Sends a push event for <code>roadstead-test/webhook-test:test</code>. Other deliveries are not affected.</p><//>`;
 
@@ -39,7 +41,7 @@ function Rejected({ name }) {
     ['Image', row => html`<code>${row.repository}${row.tag ? `:${row.tag}` : `@${row.digest}`}</code>`],
     ['Rejected', row => html`<${Time} at=${row.rejected_at_ms} />`], ['Response', row => html`<p class="response">${row.response}</p>`],
     ['Actions', row => html`<${Action} label="Replay …" title="Replay event ${row.number} to ${name}" done=${live.again}
-      command="roadstead webhook replay ${name} --event ${row.number}" run=${() => deliver(`/webhooks/${named(name)}/replay/${row.number}`)}>
+      command=${sh`roadstead webhook replay ${name} --event ${row.number}`} run=${() => deliver(`/webhooks/${named(name)}/replay/${row.number}`)}>
       <p>Sends only this event. If the endpoint accepts it, the event leaves this list.</p><//>`],
   ];
   return html`<h2>Events rejected by ${name}</h2>
@@ -48,18 +50,18 @@ function Rejected({ name }) {
 }
 
 const Replay = ({ row: { name }, told, done }) => html`<${Action} label="Replay …" title="Replay events to ${name}" done=${done}
-  command=${it => `roadstead webhook replay ${name} --from ${it.from || told.first_event}`}
+  command=${it => sh`roadstead webhook replay ${name} --from ${it.from || told.first_event}`}
   run=${it => call('POST', `/webhooks/${named(name)}/replay`, { from: Number(it.from) }).then(() => null)}>
   <label>From event<input name="from" type="number" required min=${told.first_event} max=${told.next_event} defaultValue=${told.first_event} /></label><//>`;
 
 const Remove = ({ row: { name }, done }) => html`<${Action} label="Remove …" title="Remove webhook ${name}" done=${done}
-  command="roadstead webhook remove ${name}" run=${() => call('DELETE', `/webhooks/${named(name)}`).then(() => null)}>
+  command=${sh`roadstead webhook remove ${name}`} run=${() => call('DELETE', `/webhooks/${named(name)}`).then(() => null)}>
   <p>Undelivered events are discarded.</p><//>`;
 
-const State = ({ row: { trouble, next_event }, told }) => trouble
+const State = ({ row: { name, trouble, next_event, is_paused }, told }) => trouble
   ? html`<p class="warning response">Delivery failed: ${trouble.answer}</p>${counted(trouble.tries, 'attempt', 'attempts')}, last attempt <${Time} at=${trouble.at_ms} />;
     ${' '}up to ${counted(told.next_event - next_event, 'event')} pending`
-  : 'ok';
+  : is_paused ? html`<p class="warning">Paused by a restore or recovery</p>Resume with <code>${sh`roadstead webhook resume ${name}`}</code>` : 'ok';
 
 export default function WebhooksPage() {
   const live = useLive('/webhooks', 5000);

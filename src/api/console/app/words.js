@@ -29,8 +29,34 @@ export function ago(at, now = Date.now()) {
 }
 
 export const list = names => new Intl.ListFormat('en').format(names);
-/** Quotes `text` so that a shell reads it as one word. */
-export const shellWord = text => /^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replaceAll("'", "'\\''")}'`;
+
+/** Quotes `text` so that a shell reads it as one word. Backslashes go outside the quotes, where fish and sh agree on them. */
+const shellWord = text => /^[\w@%+=:,./-]+$/.test(text) ? text : `'${text.replace(/['\\]/g, "'\\$&'")}'`;
+
+/** Returns the words of an option for `sh`, or none if it has no value. `true` is the value of a flag. */
+export const option = (name, value) => !value ? [] : value === true ? [name] : /^-/.test(value) ? [`${name}=${value}`] : [name, value];
+
+/**
+ * Builds a command line in which every value is quoted. An array holds options, each of which becomes a word. Returns an empty
+ * string if quotes cannot make a value safe: a terminal acts on control characters, and the program on an argument that looks like an option.
+ */
+export function sh([first, ...rest], ...values) {
+  let line = first;
+  for (const [index, value] of values.entries()) {
+    if (/\p{Cc}/u.test(value)) return '';
+    if (Array.isArray(value)) {
+      const words = value.map(word => String(word).replace(/^(--[\w-]+=)?(.*)$/s, (_, name = '', text) => name + shellWord(text)));
+      line = [line.trimEnd(), ...words].join(' ');
+    } else if (line.endsWith(' ') && /^-\D/.test(value)) {
+      return '';
+    } else {
+      line += shellWord(String(value));
+    }
+    line += rest[index];
+  }
+  return line;
+}
+
 export const short = digest => digest.slice(0, digest.indexOf(':') + 13);
 /** Shortens every digest in `text`. */
 export const shortened = text => text.replace(/sha\d+:[0-9a-f]{64,}/g, short);
