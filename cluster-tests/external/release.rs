@@ -117,7 +117,10 @@ async fn resumes_and_publishes_signed_image_sboms_and_charts_once() {
 
     let digest = sh(format!("oras resolve --plain-http {image}:{VERSION}"));
     for (chart, required) in [
-        ("roadstead", "cluster.region=r1,cluster.bootstrap=true"),
+        (
+            "roadstead",
+            "cluster.region=r1,cluster.bootstrap=true,cluster.keyFileSecret=key,registry.tlsSecret=tls",
+        ),
         (
             "roadstead-agent",
             "clusterName=c,hosts={a},servers={https://a}",

@@ -42,7 +42,6 @@ backup:
   location: az://backups/registry
   extraEnv: [{name: AZURE_STORAGE_ACCOUNT_NAME, value: ${prefix}backup}]
 drills: {enabled: true}
-log: {audit: true} # A log collector, such as Container Insights, then keeps the audit log of a lost region. Readers of the logs can read it too.
 apply:
   config:
     # Each namespace pulls from apps/NAMESPACE, and each cluster reports its images.

@@ -39,8 +39,10 @@ cluster:
   # and at least 32 random characters. The nodes create the account with `*:admin`, and the jobs use it.
   adminTokenSecret: ""
   # -- Secret with the keys that [encrypt stored secrets](../../docs/operate/secrets.md) under the key `secrets-key`, the same in
-  # all regions. Generate a key with `openssl rand -base64 32`. Never replace or delete a key that is still needed.
+  # all regions. Required. Generate a key with `openssl rand -base64 32`. Never replace or delete a key that is still needed.
   keyFileSecret: ""
+  # -- Run without `cluster.keyFileSecret`. Volumes and backups then hold passwords and private keys in clear text.
+  allowUnencryptedSecrets: false
   # -- `voter`, `learner` (serves clients but does not vote) or `witness` (votes but stores no blobs and serves no clients).
   # Applies only to the first start. To change the role later, use `roadstead region promote` or `roadstead region demote`, and then
   # set it here too.
@@ -107,15 +109,18 @@ peer:
 
 registry:
   # -- URLs that clients use to reach this region, such as `https://registry.example.com`. A client is sent to log in at the URL
-  # that it used, or otherwise at the first one.
+  # that it used, or otherwise at the first one. Defaults to the URLs of `ingress.hosts` if `ingress.tls` covers them.
   externalUrls: []
   # -- Networks of the proxies that may set `X-Forwarded-For`, `X-Forwarded-Host` and `X-Forwarded-Proto`. List the ingress
-  # controller's network, or the audit log and login rate limits see only the controller's address. If other Pods share that
-  # network, set `networkPolicy.registryFrom` too.
+  # controller's network, or the audit log and login rate limits see only the controller's address. Requires
+  # `networkPolicy.enabled` and `networkPolicy.registryFrom`.
   trustedProxies: []
   # -- Secret of type `kubernetes.io/tls`. Set it to terminate client TLS in the node instead of in a proxy. Cannot be combined
   # with `ingress.enabled`. The chart's jobs must be able to verify the certificate: see `jobs.server` and `extraCAs`.
   tlsSecret: ""
+  # -- Let clients send their passwords over plain HTTP. Otherwise the chart requires `ingress.tls`, `registry.tlsSecret` or HTTPS
+  # URLs in `registry.externalUrls`.
+  allowPlainHttp: false
 
 service:
   # -- Type of the Service for registry clients: `ClusterIP`, `NodePort` or `LoadBalancer`.
@@ -285,8 +290,8 @@ backup:
   enabled: false
   # -- Cron schedule of the backup.
   schedule: "17 2 * * *"
-  # -- Bucket and prefix for backups, such as `s3://backups/registry`. If empty, backups go to a volume. Backups contain the
-  # cluster's keys, so restrict who can read the bucket.
+  # -- Bucket and prefix for backups, such as `s3://backups/registry`. Requires `backup.enabled`. If empty, backups go to a
+  # volume. Backups contain all images, so restrict who can read the bucket.
   location: ""
   # -- Endpoint of the backup bucket, for a self-hosted or third-party store.
   endpoint: ""
@@ -341,7 +346,7 @@ log:
   format: json
   # -- Also write the audit entries to the log, so that your log collector keeps them when a region is lost. Everyone who can read
   # the Pod's log can then read them.
-  audit: false
+  audit: true
 
 traces:
   # -- URL of an OpenTelemetry collector that accepts OTLP over HTTP, such as `http://otel-collector.monitoring:4318`. If empty,

@@ -2,6 +2,7 @@
 //! are valid, and invalid values are rejected with advice.
 
 mod nodes;
+mod unsafe_values;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,6 +17,8 @@ const BUCKET: &str = "extraConfig.blobs.store=s3://images/r1";
 /// A required value: the chart has no default image.
 const IMAGE: &str = "image.repository=registry.example.com/roadstead";
 const JOB_TOKEN: &str = "jobs.tokenSecret=roadstead-jobs";
+/// The values with which the chart renders without TLS and without a secrets key.
+const OPT_OUTS: &str = "registry.allowPlainHttp=true,cluster.allowUnencryptedSecrets=true";
 
 fn helm_dir() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("helm")
@@ -295,6 +298,7 @@ fn rejects_invalid_values_with_advice() {
         .flat_map(|case| HELM_BINARIES.map(|helm| (helm, case)));
     for (helm, (set, expected)) in cases {
         let mut template = helm_with_binary(helm, &TEMPLATE);
+        template.args(["--set", OPT_OUTS]);
         for value in *set {
             template.args(["--set", value]);
         }
@@ -351,6 +355,7 @@ fn bootstrap_region_accepts_join_addresses() {
         "cluster.region=r1",
         "cluster.bootstrap=true",
         "cluster.join={r2:5010}",
+        OPT_OUTS,
     ];
     for helm in HELM_BINARIES {
         let mut template = helm_with_binary(helm, &TEMPLATE);
@@ -369,7 +374,8 @@ fn delta_mode_is_written_to_config() {
     // A values file with an unquoted `off` yields false.
     for (value, mode) in [("always", "always"), ("off", "off"), ("false", "off")] {
         let set = format!("cluster.region=r1,cluster.bootstrap=true,replication.delta={value}");
-        let rendered = run_checked(helm(&TEMPLATE).args(["--set", IMAGE, "--set", set.as_str()]));
+        let set = [IMAGE, OPT_OUTS, &set].join(",");
+        let rendered = run_checked(helm(&TEMPLATE).args(["--set", &set]));
         let config = extract_config(&rendered);
         let section = format!("[replication]\ndelta = \"{mode}\"");
         assert!(config.contains(&section), "{config}");
@@ -412,14 +418,6 @@ fn risky_values_get_a_warning() {
         (
             "image.repository=us-east.registry.example.com/roadstead",
             "comes from this registry",
-        ),
-        (
-            "networkPolicy.enabled=false",
-            "can forge its client address",
-        ),
-        (
-            "backup.enabled=false,backup.location=s3://b",
-            "no backup runs",
         ),
     ] {
         assert!(notes(setting).contains(warning), "{setting}");

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
-use super::{BUCKET, IMAGE, TEMPLATE, extract_config, helm};
+use super::{BUCKET, IMAGE, OPT_OUTS, TEMPLATE, extract_config, helm};
 use crate::harness::client::Image;
 use crate::harness::cluster::{ADMIN_PASSWORD, Cluster};
 use crate::harness::commands::{command, expect_success, output_text};
@@ -30,6 +30,7 @@ async fn install(machines: &mut Machines, i: usize, role: &str) {
         "--set",
         "cluster.profile=local,log.format=text,drills.enabled=true",
     ]);
+    template.args(["--set", OPT_OUTS]);
     // An unreachable trace collector must not affect the node.
     template.args(["--set", "traces.collector=http://127.0.0.1:9"]);
     let token = machines.dir().join(format!("{region}.token"));
@@ -130,8 +131,8 @@ async fn a_fresh_install_with_several_nodes_creates_exactly_one_cluster() {
     let token = secret.path().join("token");
     let values = "cluster.region=r1,cluster.bootstrap=true,replicas=2,cluster.joinTokenSecret=nodes,\
                   peer.advertise=pod-$(POD_INDEX):5010";
-    let rendered =
-        run_checked(helm(&TEMPLATE).args(["--set", IMAGE, "--set", BUCKET, "--set", values]));
+    let values = [IMAGE, BUCKET, OPT_OUTS, values].join(",");
+    let rendered = run_checked(helm(&TEMPLATE).args(["--set", &values]));
     let peers = [(); 2].map(|()| free_port(Ipv4Addr::LOCALHOST).to_string());
     let config = extract_config(&rendered)
         .replace("pod-0:5010", &peers[0])

@@ -46,6 +46,7 @@
 {{- end }}
 {{- if and .Values.ingress.enabled (not .Values.ingress.hosts) }}{{ fail "ingress.hosts is empty. List the host names that clients use to reach this region" }}{{ end }}
 {{- if and .Values.ingress.enabled .Values.registry.tlsSecret }}{{ fail "both ingress.enabled and registry.tlsSecret are set, but the Ingress terminates TLS and connects to the node over HTTP. Remove registry.tlsSecret and set ingress.tls instead" }}{{ end }}
+{{- include "roadstead.checkSafety" . }}
 {{- end }}
 
 {{/* A renamed StatefulSet would start with empty volumes. Tools that render without `lookup` rely on the hook that takes the turn. */}}

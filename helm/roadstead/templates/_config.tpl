@@ -15,7 +15,10 @@
 {{- if include "roadstead.sharedSecret" . }}{{ $_ := set $cluster "join_secret_file" "/etc/roadstead/join-secret/join-secret" }}{{ end -}}
 {{- if .Values.cluster.adminTokenSecret }}{{ $_ := set $cluster "admin_token_file" "/etc/roadstead/admin-token/token" }}{{ end -}}
 {{- $registry := dict "listen" ":5000" -}}
-{{- with .Values.registry.externalUrls }}{{ $_ := set $registry "external_urls" . }}{{ end -}}
+{{- with .Values.registry.externalUrls | default (include "roadstead.ingressUrls" . | fromJsonArray) }}{{ $_ := set $registry "external_urls" . }}{{ end -}}
+{{- /* The previous release rejects the two opt-outs, so they are written only if the node needs them. */ -}}
+{{- $safety := include "roadstead.safety" . | fromJson -}}
+{{- if and .Values.registry.allowPlainHttp $safety.lacksTls }}{{ $_ := set $registry "allow_plain_http" true }}{{ end -}}
 {{- with .Values.registry.trustedProxies }}{{ $_ := set $registry "trusted_proxies" . }}{{ end -}}
 {{- if .Values.registry.tlsSecret }}{{ $_ := merge $registry (dict "cert" "/etc/roadstead/registry-tls/tls.crt" "key" "/etc/roadstead/registry-tls/tls.key") }}{{ end -}}
 {{- $peer := dict "listen" ":5010" "advertise" (include "roadstead.advertise" .) -}}
@@ -30,13 +33,14 @@
   "drills" (dict "enabled" .Values.drills.enabled "max_seconds" .Values.drills.maxSeconds)
   "log" (dict "level" .Values.log.level "format" .Values.log.format)
 -}}
-{{- if .Values.log.audit }}{{ $_ := set $config.log "audit" true }}{{ end -}}
+{{- $_ := set $config.log "audit" .Values.log.audit -}}
 {{- if and .Values.persistence.blobs.adopt (eq (int .Values.replicas) 1) }}{{ $_ := set $config.node "adopt_blobs" true }}{{ end -}}
 {{- if ne (int .Values.terminationGracePeriodSeconds) 90 }}{{ $_ := set $config.node "finish_seconds" (min 86400 (max 5 (sub (int .Values.terminationGracePeriodSeconds) 30))) }}{{ end -}}
 {{- /* YAML reads an unquoted `off` as false. */ -}}
 {{- $delta := dig "delta" "auto" (default dict .Values.replication) | default "off" -}}
 {{- if ne $delta "auto" }}{{ $_ := set $config "replication" (dict "delta" $delta) }}{{ end -}}
 {{- if .Values.cluster.keyFileSecret }}{{ $_ := set $config "secrets" (dict "key_file" "/etc/roadstead/secrets-key/secrets-key") }}{{ end -}}
+{{- if and .Values.cluster.allowUnencryptedSecrets (not $safety.hasKey) }}{{ $_ := set $config "secrets" (dict "allow_unencrypted" true) }}{{ end -}}
 {{- with .Values.traces.collector }}{{ $_ := set $config "traces" (dict "collector" .) }}{{ end -}}
 {{- range $section, $keys := mergeOverwrite $config (deepCopy .Values.extraConfig) }}
 [{{ $section }}]
