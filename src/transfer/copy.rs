@@ -211,6 +211,20 @@ impl Copier {
         Ok(is_needed)
     }
 
+    /// Returns whether the source stores a foreign layer that the cluster's image lacks.
+    pub async fn source_has_omitted_layer(
+        &self,
+        mapping: &ImageMapping,
+        state: &SyncState,
+    ) -> Result<bool, TransferError> {
+        for layer in state.omitted_layers.iter().flat_map(|layer| layer.parse()) {
+            if self.source.has_layer(&mapping.source_repo, &layer).await? {
+                return Ok(true);
+            }
+        }
+        Ok(false)
+    }
+
     /// Imports the manifests of an image that the cluster lacks or has only cached, as far as the
     /// source has them. A cached manifest can be evicted, but an imported one cannot.
     pub async fn complete(
@@ -324,7 +338,8 @@ impl Copier {
         }
     }
 
-    /// Lists the referrers of `subject` at the source. An export rule withholds vulnerability reports.
+    /// Lists the referrers of `subject` at the source. An export omits the attestations of deleted
+    /// builds, and an export rule also withholds vulnerability reports.
     async fn referrers(
         &self,
         mapping: &ImageMapping,
@@ -332,10 +347,20 @@ impl Copier {
     ) -> Result<Vec<Digest>, TransferError> {
         let (repo, mut sent) = (&mapping.source_repo, Vec::new());
         let referrers = self.source.referrers(repo, subject).await?;
-        if !self.is_scheduled || self.ledger(mapping).direction == Direction::Import {
+        let ledger = self.ledger(mapping);
+        if ledger.direction == Direction::Import {
             return Ok(referrers);
         }
         for referrer in referrers {
+            // The attestation of a deleted build may have the secret for which it was deleted.
+            let state = ledger.state(&Reference::Digest(referrer.clone())).await?;
+            if state.is_some_and(|state| state.is_leftover) {
+                continue;
+            }
+            if !self.is_scheduled {
+                sent.push(referrer);
+                continue;
+            }
             let fetched = match self.source.manifest(repo, &referrer).await {
                 Err(error) if error.is_not_found() => continue,
                 fetched => fetched?,
@@ -457,8 +482,9 @@ impl Copier {
         mapping: &ImageMapping,
         blob: &Descriptor,
     ) -> Result<(), TransferError> {
-        // Foreign layers are hosted outside the registry.
-        if blob.is_foreign() {
+        // Clients download a foreign layer from its URLs only if the registry lacks it.
+        let source_repo = &mapping.source_repo;
+        if blob.is_foreign() && !self.source.has_layer(source_repo, &blob.digest).await? {
             return Ok(());
         }
         let (repo, slot) = (&mapping.target_repo, self.sent.slot(&blob.digest));

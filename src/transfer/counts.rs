@@ -3,7 +3,7 @@
 //! A difference is an image that does not match at the target when the transfer ends. A transfer
 //! can make several passes, for example one for each source registry.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Mutex, MutexGuard};
 
@@ -40,6 +40,8 @@ pub struct Counts {
     skipped_images: Mutex<BTreeMap<String, &'static str>>,
     /// The refusal of each image that was skipped because of a block.
     blocks: Mutex<BTreeMap<String, String>>,
+    /// The platforms that each image lists, but that the source lacks.
+    absent_platforms: Mutex<BTreeMap<String, BTreeSet<String>>>,
     /// The digest of each image that already matched, if [`Counts::with_proof`] was used.
     verified: Option<Mutex<BTreeMap<String, Digest>>>,
     differences: Mutex<Vec<Difference>>,
@@ -145,6 +147,18 @@ impl Counts {
         if images.len() < MAX_LISTED {
             images.insert(image, reason);
         }
+    }
+
+    pub(super) fn record_absent(&self, image: String, platforms: BTreeSet<String>) {
+        let mut images = lock(&self.absent_platforms);
+        if images.len() < MAX_LISTED {
+            images.insert(image, platforms);
+        }
+    }
+
+    /// Returns the first images that lack platforms, with the names of those.
+    pub(crate) fn absent_platforms(&self) -> BTreeMap<String, BTreeSet<String>> {
+        lock(&self.absent_platforms).clone()
     }
 
     /// Returns the number of images that now match at the target.

@@ -84,6 +84,10 @@ impl Transfer {
             self.copier.complete(mapping, &state).await?;
             state = read().await?;
         }
-        Ok(!state.peer_is_upstream || !self.copier.needs_source(mapping, &state).await?)
+        let copier = &self.copier;
+        let is_dependent = state.peer_is_upstream
+            && (copier.needs_source(mapping, &state).await?
+                || copier.source_has_omitted_layer(mapping, &state).await?);
+        Ok(!is_dependent)
     }
 }

@@ -261,6 +261,30 @@ impl Source {
         }
     }
 
+    /// Returns whether the source stores a foreign layer.
+    pub(super) async fn has_layer(
+        &self,
+        repository: &str,
+        digest: &Digest,
+    ) -> Result<bool, TransferError> {
+        let result = match &self.kind {
+            Kind::Registry(addresses) => {
+                match addresses.current().blob_size(repository, digest).await {
+                    // Some registries deny access to a blob that the repository does not have.
+                    Err(RemoteError::Denied(..)) => return Ok(false),
+                    result => result.map(drop).map_err(TransferError::from),
+                }
+            }
+            Kind::Storage(store) => store.blob(digest).await.map(drop),
+            Kind::Layouts(layouts) => layouts.blob(repository, digest).await.map(drop),
+        };
+        match result {
+            Ok(()) => Ok(true),
+            Err(error) if error.is_not_found() => Ok(false),
+            Err(error) => Err(error),
+        }
+    }
+
     pub async fn blob(
         &self,
         repository: &str,

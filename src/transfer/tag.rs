@@ -221,7 +221,9 @@ impl<'a> TagSync<'a> {
                     self.record_difference("signatures or other attachments are missing");
                     return Ok(());
                 }
-                counts.record_same(image, self.source.clone());
+                if self.check_omitted_parts(&self.local).await? {
+                    counts.record_same(image, self.source.clone());
+                }
             }
             // The tag was deleted in the cluster, so the import does not bring it back.
             Action::KeepDeleted => {
@@ -250,14 +252,41 @@ impl<'a> TagSync<'a> {
                 });
             }
             Action::Copy if may_write => {
-                self.copy().await?;
-                counts.copied.fetch_add(1, Ordering::Relaxed);
+                let state = self.copy().await?;
+                if self.check_omitted_parts(&state).await? {
+                    counts.copied.fetch_add(1, Ordering::Relaxed);
+                }
             }
             Action::Copy => {
                 self.record_difference(if would_move_tag { "older" } else { "missing" })
             }
         }
         Ok(())
+    }
+
+    /// Reports the platforms and foreign layers that the cluster's image lacks. Returns false after
+    /// recording a difference. `earlier` may predate the last writes.
+    async fn check_omitted_parts(&self, earlier: &SyncState) -> Result<bool, TransferError> {
+        if earlier.absent_platforms.is_empty() && earlier.omitted_layers.is_empty() {
+            return Ok(true);
+        }
+        let (copier, mapping) = (self.copier, self.mapping);
+        let current = copier.ledger(mapping).state(&mapping.reference).await?;
+        let state = current.as_ref().unwrap_or(earlier);
+        if self.direction == Direction::Import
+            && copier.source_has_omitted_layer(mapping, state).await?
+        {
+            self.record_difference(
+                "stored here without a foreign layer that the source has; delete the image \
+                 everywhere here, empty the recycle bin, and import it with --overwrite",
+            );
+            return Ok(false);
+        }
+        if !state.absent_platforms.is_empty() {
+            let platforms = state.absent_platforms.clone();
+            copier.counts.record_absent(mapping.image(), platforms);
+        }
+        Ok(true)
     }
 
     /// Records in the sync ledger that both sides have `digest`.
@@ -274,7 +303,7 @@ impl<'a> TagSync<'a> {
         let (copier, mapping) = (self.copier, self.mapping);
         if self.is_same() {
             if self.direction == Direction::Import && self.local.needs_import {
-                return self.copy().await;
+                return self.copy().await.map(drop);
             }
             self.record(&self.source).await?;
         }
@@ -284,7 +313,8 @@ impl<'a> TagSync<'a> {
         Ok(())
     }
 
-    async fn copy(&self) -> Result<(), TransferError> {
+    /// Copies the image, and returns the cluster's state from just after the tag was written.
+    async fn copy(&self) -> Result<SyncState, TransferError> {
         let (copier, mapping, repo) = (self.copier, self.mapping, &self.mapping.source_repo);
         let fetched = copier.source.manifest(repo, &self.source).await?;
         let (mut from, mut at_ms) = (self.target.clone(), None);
@@ -309,13 +339,12 @@ impl<'a> TagSync<'a> {
         // Read the state again: the first read may have come during an election, and the move must
         // still be recorded.
         let (ledger, reference) = (copier.ledger(mapping), &mapping.reference);
-        if let Some(state) = ledger.state(reference).await? {
-            ledger.record(reference, &state, &self.source).await?;
-            if self.direction == Direction::Import {
-                copier.complete(mapping, &state).await?;
-            }
+        let state = ledger.state(reference).await?.unwrap_or_default();
+        ledger.record(reference, &state, &self.source).await?;
+        if self.direction == Direction::Import {
+            copier.complete(mapping, &state).await?;
         }
-        Ok(())
+        Ok(state)
     }
 
     /// Moves the tag through its earlier images, resuming after the target's digest. Returns the

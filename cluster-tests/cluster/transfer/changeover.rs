@@ -1,10 +1,10 @@
 //! Migration cutover: after `import finish`, no image depends on the old registry.
 
-use serde_json::json;
+use serde_json::{Value, json};
 
-use crate::harness::client::Image;
+use crate::harness::client::{Image, random_bytes, sha256};
 use crate::harness::cluster::Cluster;
-use crate::harness::commands::{expect_success, roadstead};
+use crate::harness::commands::{expect_success, roadstead, run_line};
 use crate::harness::migration::{admin, assert_differs, export, import, push};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -77,4 +77,94 @@ async fn an_exported_cache_does_not_block_the_next_import() {
     assert_eq!(exported["copied"], 1, "{exported}");
     let finished = admin(&cluster, &format!("import finish {}", old.servers()));
     assert_eq!(finished["same"], 1, "{finished}");
+}
+
+/// Returns an image whose only layer is foreign.
+fn with_foreign_layer(seed: u64) -> Image {
+    let mut image = Image::new("windows", vec![random_bytes(seed, 1000)]);
+    let mut manifest: Value = serde_json::from_slice(&image.manifest).unwrap();
+    manifest["layers"][0]["urls"] = json!(["https://elsewhere.example/layer"]);
+    image.manifest = manifest.to_string().into();
+    image.digest = sha256(&image.manifest);
+    image
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_foreign_layer_that_the_source_stores_is_copied_or_keeps_the_upstream() {
+    let (source, cluster) = (Cluster::start(1).await, Cluster::start(1).await);
+    let (host, client) = (source.registry(0), cluster.client(0));
+    let [stored, cached, mut external] = [1, 2, 3].map(with_foreign_layer);
+    external.blobs.pop();
+    push(&source.client(0), "win:stored", &stored).await;
+    push(&source.client(0), "win:cached", &cached).await;
+    push(&source.client(0), "win:external", &external).await;
+    admin(
+        &cluster,
+        &format!("upstream add old http://{host} --prefix= --open=true"),
+    );
+    let manifest = client.manifest("win", "cached").await.unwrap();
+    assert_eq!(manifest.status(), 200);
+
+    let finish = ["import", "finish", &host, "-o", "json"];
+    assert_differs(&roadstead(&cluster, &finish), "win:cached", "foreign layer");
+    admin(&cluster, "image delete win:cached --yes");
+    admin(&cluster, "recycle-bin empty win --yes");
+    let finished = admin(&cluster, &format!("import finish {host} --overwrite"));
+    assert_eq!(finished["removed"], json!(["old"]));
+
+    let archive = cluster.dir().join("archive").display().to_string();
+    expect_success(&export(&cluster, &[&archive]));
+    expect_success(&import(&source, &[&archive, "--prefix", "back"]));
+    for (tag, image) in [("stored", &stored), ("cached", &cached)] {
+        client.pull("win", tag, image).await.unwrap();
+        let back = source.client(0);
+        back.pull("back/win", tag, image).await.unwrap();
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_platform_that_the_source_lacks_is_named() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(0);
+    let [amd64, arm64] = ["amd64", "arm64"].map(Image::small);
+    let index = Image::index(&[("amd64", &amd64), ("arm64", &arm64)]);
+    for (name, image) in [("app", &amd64), ("app", &arm64), ("app:v1", &index)] {
+        push(&client, name, image).await;
+    }
+    let archive = cluster.dir().join("archive");
+    let path = archive.display().to_string();
+    expect_success(&export(&cluster, &[&path]));
+    let blob = arm64.digest.to_string().replace(':', "/");
+    std::fs::remove_file(archive.join("app/blobs").join(blob)).unwrap();
+
+    // The second run finds the image up to date.
+    for _ in 0..2 {
+        let text = run_line(&cluster, &format!("import {path} --prefix site"), true);
+        assert!(text.contains("site/app:v1 lacks linux/arm64,"), "{text}");
+    }
+    let text = run_line(&cluster, "image where site/app:v1", true);
+    assert!(text.contains("no region has linux/arm64;"), "{text}");
+    let text = run_line(&cluster, "repo show site/app", true);
+    assert!(text.contains("amd64") && !text.contains("arm64"), "{text}");
+    let text = run_line(&cluster, "image where app:v1", true);
+    assert!(!text.contains("linux/arm64"), "{text}");
+}
+
+/// k3s and Talos add `ns` to each request, and no header that says whether the name has the prefix.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_generated_mirror_endpoint_never_serves_a_name_with_the_prefix_instead() {
+    let (source, cluster) = (Cluster::start(1).await, Cluster::start(1).await);
+    let (host, client) = (source.registry(0), cluster.client(0));
+    push(&source.client(0), "acme/api:v1", &Image::small("api")).await;
+    admin(&cluster, &format!("upstream add acme http://{host}"));
+    for kind in ["k3s", "talos"] {
+        let config = run_line(&cluster, &format!("upstream client {kind} acme"), true);
+        assert!(!config.contains("rewrite"), "{config}");
+        let (_, rest) = config.split_once(&cluster.registry(0)).unwrap();
+        let (path, _) = rest.split_once('"').unwrap();
+        for (name, status) in [("api", 404), ("acme/api", 200)] {
+            let url = format!("{path}/{name}/manifests/v1?ns={host}");
+            assert_eq!(client.get(&url).await.unwrap().status(), status, "{url}");
+        }
+    }
 }

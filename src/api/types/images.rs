@@ -22,6 +22,9 @@ pub struct Where {
     pub digest: String,
     /// The regions that store blobs, sorted by name.
     pub regions: Vec<WhereRegion>,
+    /// The platforms that the image lists but no region has, such as `linux/arm64`. `regions` describes the others.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub absent_platforms: Vec<String>,
     /// Milliseconds since the responding node last confirmed that it had every acknowledged write; null if it is up to
     /// date.
     pub staleness_ms: Option<u64>,

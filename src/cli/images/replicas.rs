@@ -61,6 +61,12 @@ pub(super) fn render_status(status: &Where) -> String {
     {
         text += "\nwarning: no region has reported some of the blobs; a pull-through cache reports them seconds after a pull, but any other image must be pushed again\n";
     }
+    if !status.absent_platforms.is_empty() {
+        text += &format!(
+            "\nwarning: no region has {}; a pull for such a platform fails unless an upstream has it\n",
+            status.absent_platforms.join(", ")
+        );
+    }
     if !missing.is_empty() {
         text += &format!(
             "\nnot yet in {}: the policy's replicas are created in the background, and a pull fetches what is missing\n",

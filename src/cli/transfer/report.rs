@@ -2,7 +2,7 @@
 //!
 //! `Counts` holds the counters and per-image results that a running transfer updates.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::cli::output;
@@ -24,6 +24,9 @@ pub(super) fn transfer_failure(error: &TransferError, counts: &Counts) -> Failur
     if let TransferError::Remote(RemoteError::Tls(..)) = error {
         let next_step = "for a private CA, pass its certificate with `--registry-cacert FILE`; for a registry without TLS, use http://";
         return Failure::other(error.to_string(), next_step);
+    }
+    if error.is_invalid_proxy() {
+        return Failure::other(error.to_string(), "correct or unset the variable");
     }
     let synced = counts.completed();
     if error.is_outage() {
@@ -74,6 +77,8 @@ pub struct Report {
     pub skipped: u64,
     /// The first 1,000 skipped images, each with the reason.
     skipped_images: BTreeMap<String, String>,
+    /// The first 1,000 images that list platforms which the source lacks, each with those platforms.
+    absent_platforms: BTreeMap<String, BTreeSet<String>>,
 }
 
 impl Report {
@@ -91,6 +96,7 @@ impl Report {
             conflicts: count(&counts.conflicts),
             skipped: count(&counts.skipped),
             skipped_images: counts.skip_reasons(),
+            absent_platforms: counts.absent_platforms(),
         }
     }
 
@@ -145,6 +151,12 @@ pub fn render(report: &Report) -> String {
         text.push_str(&escape_line(&format!("skipped {image}: {reason}")));
         text.push('\n');
     }
+    for (image, platforms) in report.absent_platforms.iter().take(MAX_LISTED) {
+        let platforms = Vec::from_iter(platforms.iter().map(String::as_str)).join(", ");
+        let warning = format!("warning: {image} lacks {platforms}, which the source does not have");
+        text.push_str(&escape_line(&warning));
+        text.push('\n');
+    }
     if *repositories == 0 {
         text.push_str(
             "no repositories were found: check the filters and credentials; a registry lists only \
@@ -164,7 +176,9 @@ pub fn render(report: &Report) -> String {
             .column("REASON", |difference| &difference.why)
             .render();
     }
-    if report.skipped.max(*different) > MAX_LISTED as u64 {
+    if report.skipped.max(*different) > MAX_LISTED as u64
+        || report.absent_platforms.len() > MAX_LISTED
+    {
         text.push_str("… use `-o json` to list more\n");
     }
     if report.conflicts > 0 {

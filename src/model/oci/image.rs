@@ -217,7 +217,7 @@ pub fn children_of(index: &[u8], platforms: &[String]) -> Vec<Digest> {
 }
 
 /// Returns the digest and platform of each child of `index` that has both.
-fn platform_children(index: &[u8]) -> Vec<(Digest, String)> {
+pub(crate) fn platform_children(index: &[u8]) -> Vec<(Digest, String)> {
     let parse =
         |raw: RawDescriptor| Some((raw.digest?.parse().ok()?, normalize(&raw.platform?.name()?)));
     let children = child_descriptors(index).into_iter();

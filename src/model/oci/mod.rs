@@ -12,6 +12,7 @@ pub use attached::{referrers_tag, signature_tag};
 pub use digest::Hasher;
 pub use digest::{Algorithm, Digest};
 pub(crate) use digest::{AlgorithmInvalid, DigestInvalid};
+pub(crate) use image::platform_children;
 pub use image::{ImageName, Platforms, platform_of_config, platforms};
 pub(crate) use image::{children_for_present_platforms, children_of, made_ms, matches_platform};
 pub(crate) use manifest::OCI_IMAGE;

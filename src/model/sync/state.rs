@@ -5,6 +5,8 @@
 //! both sides last agreed. To "promote" a cached image is to make it permanent, so that it is no
 //! longer evicted. A tag's origin is recorded only from cluster version 13 on.
 
+use std::collections::BTreeSet;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -46,8 +48,17 @@ pub struct SyncState {
     pub missing: Vec<String>,
     /// Manifests and referrers of the image that an import should promote, children first.
     pub cached: Vec<String>,
+    /// The platforms that the image lists and lacks, such as `linux/arm64`.
+    #[serde(default)]
+    pub absent_platforms: BTreeSet<String>,
+    /// The digests of the foreign layers that the image is stored without.
+    #[serde(default)]
+    pub omitted_layers: BTreeSet<String>,
     /// Whether the requested manifest is in the recycle bin.
     pub is_binned: bool,
+    /// Whether the requested manifest is the attestation of a deleted build.
+    #[serde(default)]
+    pub is_leftover: bool,
     pub has_upstream: bool,
     pub peer_is_upstream: bool,
 }

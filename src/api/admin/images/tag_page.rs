@@ -6,7 +6,10 @@ use futures_util::StreamExt;
 
 use crate::api::admin::call::{Api, MAX_CONFIG_BYTES};
 use crate::api::types::ImageRow;
-use crate::model::oci::{Digest, Platforms, RepositoryName, platform_of_config, platforms};
+use crate::model::oci::{
+    Digest, Platforms, RepositoryName, matches_platform, platform_children, platform_of_config,
+    platforms,
+};
 use crate::model::proto::state::v1 as pb;
 use crate::registry::Registry;
 use crate::state::View;
@@ -24,6 +27,29 @@ pub struct TagPage<'a> {
 }
 
 impl TagPage<'_> {
+    /// Returns those of the platforms that `index` lists which the repository has or can fetch.
+    fn pullable(
+        &self,
+        repository: &RepositoryName,
+        index: &[u8],
+        mut listed: Vec<String>,
+    ) -> io::Result<Vec<String>> {
+        if self.view.upstream_of(repository)?.is_some() {
+            return Ok(listed);
+        }
+        let mut present = Vec::new();
+        for (child, platform) in platform_children(index) {
+            if self.view.has_manifest(repository, &child)? {
+                present.push(platform);
+            }
+        }
+        listed.retain(|name| {
+            let wanted = std::slice::from_ref(name);
+            present.iter().any(|found| matches_platform(found, wanted))
+        });
+        Ok(listed)
+    }
+
     pub fn new(view: &View) -> TagPage<'_> {
         TagPage {
             view,
@@ -80,7 +106,9 @@ impl TagPage<'_> {
                 None => (Vec::new(), 0),
             };
             let (platforms, config) = match platforms(&manifest.bytes) {
-                Platforms::Listed(listed) => (listed, None),
+                Platforms::Listed(listed) => {
+                    (self.pullable(repository, &manifest.bytes, listed)?, None)
+                }
                 Platforms::InConfig(config) => (Vec::new(), Some(config)),
             };
             let row = ImageRow {

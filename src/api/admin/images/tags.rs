@@ -1,5 +1,7 @@
 //! Routes that list tags across repositories and report an image's replication status by region.
 
+use std::collections::BTreeSet;
+
 use axum::Json;
 use axum::extract::State;
 
@@ -49,15 +51,20 @@ async fn locate(State(api): State<Api>, path: PathParam) -> ApiResult<WithUsers<
         let blobs = sizes.clone().count() as u64;
         let bytes = sizes.fold(0, u64::saturating_add);
         let copies = view.copies_of(&image)?;
+        let mut platforms = BTreeSet::new();
+        for manifest in image.manifests.keys() {
+            platforms.extend(view.absent_platforms(&repository, manifest)?);
+        }
         Ok(Some((
             blobs,
             bytes,
             absent.manifests.len() as u64,
+            platforms,
             copies,
             view.clusters_using(&repository, &root)?,
         )))
     });
-    let (blobs_total, bytes_total, absent_manifests, copies, clusters) =
+    let (blobs_total, bytes_total, absent_manifests, platforms, copies, clusters) =
         walked.await?.ok_or_else(|| too_large(&name))?;
     // A node's replica records may be outdated if the leader has declared the node unreachable
     // (`gone`), or if the node has not checked its blob files since it started (`!listed`).
@@ -81,6 +88,7 @@ async fn locate(State(api): State<Api>, path: PathParam) -> ApiResult<WithUsers<
         reference: name.reference.to_string(),
         digest: digest.to_string(),
         regions: copies.into_iter().map(region).collect(),
+        absent_platforms: Vec::from_iter(platforms),
         staleness_ms,
     };
     let in_use = [(format!("{}@{digest}", name.repository), clusters)];

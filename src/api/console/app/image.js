@@ -17,12 +17,12 @@ import { Promote, mayPromote } from './promote.js';
 import { Pulls } from './pulls.js';
 import { Visibility } from './tags.js';
 import { Action, Answer, Bar, Command, State, Table, Time } from './ui.js';
-import { bytes, counted, list, short, shortened } from './words.js';
+import { bytes, counted, list, sh, short, shortened } from './words.js';
 
 const PULLS = {
-  Docker: name => `docker pull ${name}`,
-  Podman: name => `podman pull ${name}`,
-  Kubernetes: name => `kubectl create deployment app --image=${name}`,
+  Docker: name => sh`docker pull ${name}`,
+  Podman: name => sh`podman pull ${name}`,
+  Kubernetes: name => sh`kubectl create deployment app --image=${name}`,
 };
 
 function Pull({ name, me }) {
@@ -32,7 +32,7 @@ function Pull({ name, me }) {
       <label><input type="radio" name="tool" checked=${one === tool} onChange=${() => setTool(one)} /> ${one}</label>`)}</fieldset>
     <${Command} text=${PULLS[tool](`${registryUrl.host}/${name}`)} />
     ${tool === 'Kubernetes' && me.kind && html`<p class="quiet">If pulls require authentication, create a Secret and add it to the Pod's imagePullSecrets:</p>
-      <${Command} text="roadstead robot create my-cluster --grant '${name.split(/[:@]/)[0]}:pull' --docker-config | kubectl create secret generic registry --type=kubernetes.io/dockerconfigjson --from-file=.dockerconfigjson=/dev/stdin" />`}
+      <${Command} text=${sh`roadstead robot create my-cluster --grant ${`${name.split(/[:@]/)[0]}:pull`} --docker-config | kubectl create secret generic registry --type=kubernetes.io/dockerconfigjson --from-file=.dockerconfigjson=/dev/stdin`} />`}
   </section>`;
 }
 
@@ -60,14 +60,15 @@ function Where({ name, canReplicate, status }) {
         : there.length && permitted.every(region => there.includes(region)) ? 'Stored in all regions that the regions policy allows.'
         : there.length ? `Stored in ${list(there)}. Other regions fetch the image when it is pulled.`
           : 'No region has the complete image.'}</p>
+        ${told.absent_platforms && html`<p>No region has <strong>${list(told.absent_platforms)}</strong>. A pull for such a platform fails unless an upstream has it.</p>`}
         ${told.in_use && html`<p>In use in <strong>${clusterNames(told.in_use)}</strong>, so it is not deleted automatically.</p>`}
         <${Table} of="Replication status of ${name}" columns=${columns} rows=${told.regions} id=${row => row.name} />
-        ${permitted.length > 0 && html`<${Command} text="roadstead image wait ${name} --regions ${permitted}">Wait for replication in a script:<//>`}`;
+        ${permitted.length > 0 && html`<${Command} text=${sh`roadstead image wait ${name} --regions ${permitted.join()}`}>Wait for replication in a script:<//>`}`;
     }}<//></section>`;
 }
 
 const Bring = ({ name, region, done }) => html`<${Action} label="Replicate …" title="Replicate ${name} to ${region}" done=${done}
-  command="roadstead image pin ${name} --regions ${region}"
+  command=${sh`roadstead image pin ${name} --regions ${region}`}
   run=${() => call('POST', '/pins', { image: name, regions: [region] }).then(() => null)}>
   <p>${region} fetches any missing blobs and stores them as replicas. Progress is shown on this page.</p><//>`;
 

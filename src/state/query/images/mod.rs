@@ -5,6 +5,7 @@ pub(super) mod completeness;
 pub(super) mod contents;
 pub(crate) mod copies;
 pub(super) mod manifests;
+mod omitted;
 pub(super) mod referrers;
 pub(super) mod search;
 pub(super) mod search_scope;

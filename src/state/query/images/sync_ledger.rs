@@ -82,6 +82,7 @@ impl View {
                     .has_manifest(repository, digest)?
                     .then(|| digest.to_string());
                 state.is_binned = self.is_binned(repository, digest)?;
+                state.is_leftover = self.is_leftover_attestation(repository, digest)?;
             }
         }
         if let Some(digest) = &state.digest {
@@ -252,6 +253,13 @@ impl View {
             }
             if repo_manifest.is_none() {
                 continue;
+            }
+            if record.children.is_empty() {
+                let layers = self.omitted_layers(repository, &digest)?;
+                state.omitted_layers.extend(layers);
+            } else if !is_referrer {
+                let platforms = self.absent_platforms(repository, &digest)?;
+                state.absent_platforms.extend(platforms);
             }
             let children = record
                 .children
