@@ -4,13 +4,12 @@
 //! A CI account has no password. Its trust settings (`record.ci`) name the issuer, the audience and
 //! the claims that a token must have in order to log in as that account.
 
-use std::net::IpAddr;
-
 use secrecy::{ExposeSecret, SecretString};
 use serde_json::Value;
 
 use crate::auth::claims::has_claims;
 use crate::auth::error::Denied;
+use crate::auth::forwarded::Sender;
 use crate::auth::issued_token::{IssuedToken, unverified_claims, verify};
 use crate::auth::state::Login;
 use crate::model::access::{CiLogin, CredentialId, Principal, Who};
@@ -40,7 +39,7 @@ impl Login {
     pub async fn by_ci_token(
         &self,
         token: &SecretString,
-        client: Option<IpAddr>,
+        client: Sender,
     ) -> Result<Principal, Denied> {
         let text = token.expose_secret();
         let claims = Some(text).filter(|text| text.len() <= MAX_TOKEN_BYTES);

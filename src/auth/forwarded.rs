@@ -1,6 +1,7 @@
 //! Determines a request's client address and the URL that the client used for this registry.
 //!
-//! `X-Forwarded-*` headers are ignored unless the connection comes from a trusted proxy.
+//! Only a trusted proxy can set the client's address or the host. Anyone can report that the client
+//! used HTTPS, because that only keeps passwords away from plain HTTP.
 
 use std::net::{IpAddr, SocketAddr};
 
@@ -11,6 +12,16 @@ use crate::model::access::networks::Networks;
 use crate::model::topology::{Client, Secure};
 
 const MAX_AUTHORITY_BYTES: usize = 255;
+/// The headers that show that a proxy has forwarded a request, in addition to `X-Forwarded-*`.
+const FORWARDING_HEADERS: [&str; 7] = [
+    "forwarded",
+    "via",
+    "x-real-ip",
+    "x-client-ip",
+    "true-client-ip",
+    "cf-connecting-ip",
+    "x-envoy-external-address",
+];
 
 /// The configuration of the reverse proxies in front of this node.
 #[derive(Clone)]
@@ -28,6 +39,41 @@ pub struct RequestOrigin {
     pub client: Option<IpAddr>,
     /// The registry's base URL as the client sees it, such as `https://registry.example.com`.
     pub origin: Option<String>,
+    is_untrusted_proxy: bool,
+}
+
+impl RequestOrigin {
+    pub fn sender(&self) -> Sender {
+        Sender {
+            ip: self.client,
+            is_untrusted_proxy: self.is_untrusted_proxy,
+        }
+    }
+}
+
+/// The last address to which a request can be traced.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Sender {
+    /// `None` on the admin socket.
+    pub ip: Option<IpAddr>,
+    /// Whether `ip` forwarded the request for another client, although it is not a trusted proxy.
+    pub is_untrusted_proxy: bool,
+}
+
+fn has_forwarding_header(headers: &HeaderMap) -> bool {
+    let mut names = headers.keys().map(http::HeaderName::as_str);
+    names.any(|name| name.starts_with("x-forwarded-") || FORWARDING_HEADERS.contains(&name))
+}
+
+/// Returns whether any proxy reports HTTPS, in `X-Forwarded-Proto` or in `Forwarded` (RFC 7239).
+fn reports_https(headers: &HeaderMap) -> bool {
+    let standard = values_from_last(headers, "forwarded")
+        .flat_map(|element| element.split(';'))
+        .filter_map(|pair| pair.trim().split_once('='))
+        .filter(|(name, _)| name.eq_ignore_ascii_case("proto"))
+        .map(|(_, scheme)| scheme.trim_matches('"'));
+    let mut schemes = values_from_last(headers, "x-forwarded-proto").chain(standard);
+    schemes.any(|scheme| scheme.eq_ignore_ascii_case("https"))
 }
 
 /// Returns the trimmed value of a header, or `None` if it is missing or not ASCII.
@@ -69,13 +115,25 @@ impl ReverseProxies {
             let values = values_from_last(&request.headers, name).filter(|_| is_behind_proxy);
             values.take(inner_proxies.unwrap_or(0) + 1).last()
         };
+        let is_client_trusted = client.is_some_and(|ip| self.trusted.contains(ip));
+        let is_untrusted_proxy = match inner_proxies {
+            // A trusted proxy may have added any other header. An entry that precedes those of the
+            // trusted proxies, however, came from their client.
+            Some(inner_proxies) if is_behind_proxy => {
+                let mut earlier = values_from_last(&request.headers, "x-forwarded-for");
+                !is_client_trusted && earlier.nth(inner_proxies + 1).is_some()
+            }
+            Some(_) => has_forwarding_header(&request.headers),
+            None => false,
+        };
+        let scheme = match reports_https(&request.headers) {
+            true => Some("https"),
+            false => forwarded("x-forwarded-proto"),
+        };
         RequestOrigin {
             client,
-            origin: self.origin(
-                request,
-                forwarded("x-forwarded-host"),
-                forwarded("x-forwarded-proto"),
-            ),
+            origin: self.origin(request, forwarded("x-forwarded-host"), scheme),
+            is_untrusted_proxy,
         }
     }
 
@@ -94,11 +152,11 @@ impl ReverseProxies {
 
     /// Returns whether `host` is the authority of one of the external URLs.
     pub fn is_external(&self, host: &str) -> bool {
-        self.external_url(host).is_some()
+        self.external_urls_of(host).next().is_some()
     }
 
-    fn external_url(&self, host: &str) -> Option<&String> {
-        self.external_urls.iter().find(|url| {
+    fn external_urls_of(&self, host: &str) -> impl Iterator<Item = &String> {
+        self.external_urls.iter().filter(move |url| {
             let (_, authority) = url.split_once("://").unwrap_or(("", url));
             authority.eq_ignore_ascii_case(host)
         })
@@ -110,16 +168,19 @@ impl ReverseProxies {
         let uri_authority = request.uri.authority().map(http::uri::Authority::as_str);
         let requested = host.or(text(&request.headers, "host")).or(uri_authority);
         let requested = requested.filter(|requested| is_authority(requested));
-        if !self.external_urls.is_empty() {
-            let matching = requested.and_then(|host| self.external_url(host));
-            return matching.or(self.external_urls.first()).cloned();
-        }
         let scheme = match scheme {
             Some("https") => "https",
             Some("http") => "http",
             _ if request.extensions.get::<Secure>().is_some() => "https",
             _ => "http",
         };
+        if !self.external_urls.is_empty() {
+            // If a host is listed with both schemes, a client with TLS must stay on it.
+            let is_downgrade = |url: &&String| scheme == "https" && !url.starts_with("https:");
+            let matching =
+                requested.and_then(|host| self.external_urls_of(host).min_by_key(is_downgrade));
+            return matching.or(self.external_urls.first()).cloned();
+        }
         Some([scheme, "://", requested?].concat())
     }
 }
@@ -156,8 +217,58 @@ mod tests {
         assert_eq!(proxied.origin.unwrap(), "https://registry.example.com");
         assert_eq!(proxied.client, Some("198.51.100.7".parse().unwrap()));
         let direct = request_from(&[], "198.51.100.7", &forwarded);
-        assert_eq!(direct.origin.as_deref(), Some("http://inner:5000"));
+        assert_eq!(direct.origin.as_deref(), Some("https://inner:5000"));
         assert_eq!(direct.client, Some("198.51.100.7".parse().unwrap()));
+    }
+
+    #[test]
+    fn believes_https_from_anyone() {
+        for (name, value, scheme) in [
+            ("x-forwarded-proto", "https", "https"),
+            ("x-forwarded-proto", "HTTPS, http", "https"),
+            ("forwarded", "for=192.0.2.7;proto=https", "https"),
+            (
+                "forwarded",
+                "for=a; Proto=\"https\", for=b;proto=http",
+                "https",
+            ),
+            ("forwarded", "for=https;proto=http", "http"),
+            ("x-forwarded-proto", "gopher", "http"),
+        ] {
+            for from in ["198.51.100.7", "10.0.0.1"] {
+                let request = request_from(&[], from, &[("host", "a.example"), (name, value)]);
+                let expected = format!("{scheme}://a.example");
+                assert_eq!(request.origin.unwrap(), expected, "{value} from {from}");
+            }
+        }
+        let urls = ["http://a.example", "https://a.example"];
+        let headers = [("host", "a.example"), ("x-forwarded-proto", "https")];
+        let origin = |headers| request_from(&urls, "198.51.100.7", headers).origin.unwrap();
+        assert_eq!(origin(&headers[..]), urls[1]);
+        assert_eq!(origin(&headers[..1]), urls[0]);
+    }
+
+    #[test]
+    fn recognizes_untrusted_proxies() {
+        for (from, name, value, expected) in [
+            ("10.9.0.1", "x-forwarded-for", "192.0.2.77", true),
+            ("10.9.0.1", "x-forwarded-proto", "https", true),
+            ("10.9.0.1", "x-real-ip", "192.0.2.77", true),
+            ("10.9.0.1", "forwarded", "for=192.0.2.77", true),
+            ("10.9.0.1", "via", "1.1 gateway", true),
+            ("10.9.0.1", "accept", "*/*", false),
+            // An untrusted proxy in front of the trusted one.
+            ("10.0.0.1", "x-forwarded-for", "192.0.2.77, 10.9.0.1", true),
+            ("10.0.0.1", "x-forwarded-for", "10.9.0.1", false),
+            ("10.0.0.1", "x-forwarded-for", "10.9.0.1, 10.0.0.1", false),
+        ] {
+            let expected = Sender {
+                ip: "10.9.0.1".parse().ok(),
+                is_untrusted_proxy: expected,
+            };
+            let sender = request_from(&[], from, &[(name, value)]).sender();
+            assert_eq!(sender, expected, "{name}: {value} from {from}");
+        }
     }
 
     #[test]

@@ -44,12 +44,13 @@ mod state;
 mod throttle;
 mod token_cache;
 mod tokens;
+mod untrusted_proxies;
 
 pub(crate) use bootstrap::{ADMIN, PASSWORD_FILE, PASSWORD_VARIABLE, initial_password};
 pub(crate) use ci::USERNAME as CI_USERNAME;
 pub use credentials::Credentials;
 pub(crate) use error::Denied;
-pub(crate) use forwarded::{RequestOrigin, ReverseProxies};
+pub(crate) use forwarded::{RequestOrigin, ReverseProxies, Sender};
 pub(crate) use issued_token::unverified_claims;
 pub(crate) use passwords::verify as verify_password;
 pub(crate) use passwords::{hash as hash_password, is_bcrypt, is_imported_hash, pbkdf2_hash};

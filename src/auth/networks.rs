@@ -4,6 +4,7 @@
 use std::net::IpAddr;
 
 use crate::auth::error::Denied;
+use crate::auth::forwarded::Sender;
 use crate::auth::state::Login;
 use crate::model::access::Principal;
 use crate::model::access::networks::Networks;
@@ -11,10 +12,16 @@ use crate::state::machine::access::networks::is_within;
 use crate::util::audit::{Event, Outcome};
 
 impl Login {
-    /// Returns the address that network rules match. That of a trusted proxy stands for any of its
-    /// clients, so it matches no rule.
-    pub(crate) fn rule_address(&self, client: Option<IpAddr>) -> Option<IpAddr> {
-        client.filter(|client| !self.inner.proxies.trusted.contains(*client))
+    /// Returns the address that network rules match. That of a proxy stands for any of its clients,
+    /// so it matches no rule. An untrusted proxy still matches until the upgrade is finalized.
+    pub(crate) fn rule_address(&self, client: Sender) -> Option<IpAddr> {
+        let ip = client.ip?;
+        if client.is_untrusted_proxy {
+            let now_ms = self.inner.metadata.wall_ms();
+            self.inner.untrusted_proxies.record(ip, now_ms);
+            return matches!(self.view().has_safe_defaults(), Ok(false)).then_some(ip);
+        }
+        (!self.inner.proxies.trusted.contains(ip)).then_some(ip)
     }
 
     /// Fails unless `client` may use the principal's account, and records the use.
@@ -23,7 +30,7 @@ impl Login {
     pub(super) fn check_network(
         &self,
         principal: Principal,
-        client: Option<IpAddr>,
+        client: Sender,
     ) -> Result<Principal, Denied> {
         let address = self.rule_address(client);
         if let Some(who) = self.view().narrowed_to(&principal.who, address)? {
@@ -62,12 +69,7 @@ impl Login {
     }
 
     /// Returns whether `client` may try to log in as `name`, which is limited to `rule`.
-    pub(super) fn may_try(
-        &self,
-        name: &str,
-        rule: Option<Networks>,
-        client: Option<IpAddr>,
-    ) -> bool {
+    pub(super) fn may_try(&self, name: &str, rule: Option<Networks>, client: Sender) -> bool {
         let is_allowed = is_within(rule.as_ref(), self.rule_address(client));
         if !is_allowed {
             self.audit().write(self.refusal(name, client));
@@ -75,16 +77,37 @@ impl Login {
         is_allowed
     }
 
-    fn refusal(&self, name: &str, client: Option<IpAddr>) -> Event {
+    fn refusal(&self, name: &str, client: Sender) -> Event {
         let detail = match self.rule_address(client) {
             Some(_) => "the client is outside the account's networks",
+            None if client.is_untrusted_proxy => {
+                "the account is limited to networks, and the request came through a proxy that is not in registry.trusted_proxies"
+            }
             None => {
                 "the account is limited to networks, and a trusted proxy did not forward the client's address"
             }
         };
         Event::new(name, "network-check", "", Outcome::Denied)
-            .from(client)
+            .from(client.ip)
             .with_detail(detail)
+    }
+
+    /// Warns that `rule` cannot tell the clients of an untrusted proxy apart, if `client` is one.
+    pub(crate) fn untrusted_proxy_warning(
+        &self,
+        rule: &Networks,
+        client: Sender,
+    ) -> Option<String> {
+        let proxy = client.ip.filter(|_| client.is_untrusted_proxy)?;
+        let effect = match self.rule_address(client) {
+            _ if rule.is_empty() => return None,
+            Some(address) if rule.contains(address) => "all",
+            _ => "none",
+        };
+        Some(format!(
+            "this request came through {proxy}, a proxy that is not in registry.trusted_proxies, \
+             so {effect} of its clients match the rule"
+        ))
     }
 
     /// Warns if `rule` contains the address of a proxy that this node trusts.

@@ -15,6 +15,7 @@ use crate::auth::ci;
 use crate::auth::claims::has_claims;
 use crate::auth::credentials::Credentials;
 use crate::auth::error::Denied;
+use crate::auth::forwarded::Sender;
 use crate::auth::issued_token::{EXPIRED, NOT_YET_VALID, unverified_claims};
 use crate::auth::login_history::{Lapsed, Now, Source, Success, Urgency};
 use crate::auth::secret::{SECRET_PREFIX, secret_hash};
@@ -55,7 +56,7 @@ impl Login {
         name: &str,
         secret: &SecretString,
         principal: &Principal,
-        client: Option<IpAddr>,
+        client: Sender,
     ) {
         // Access tokens, which have scopes, are not recorded. They expire by design, and their
         // clients then request new ones.
@@ -118,7 +119,7 @@ impl Login {
         &self,
         credentials: &Credentials,
         denied: &Denied,
-        client: Option<IpAddr>,
+        client: Sender,
     ) -> Option<Lapsed> {
         let (name, secret) = (
             credentials.name().unwrap_or_default(),

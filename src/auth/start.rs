@@ -12,6 +12,7 @@ use crate::auth::request_limit::RequestLimits;
 use crate::auth::state::{Inner, Login};
 use crate::auth::throttle::Throttle;
 use crate::auth::token_cache::TokenCache;
+use crate::auth::untrusted_proxies::UntrustedProxies;
 use crate::consensus::Metadata;
 use crate::util::audit::Audit;
 use crate::util::last_used::LastUsed;
@@ -51,6 +52,7 @@ impl Login {
             metadata,
             audit,
             proxies: front,
+            untrusted_proxies: UntrustedProxies::default(),
             has_accounts,
             passwords: Passwords::new(tasks.clone()),
             throttle: Throttle::default(),
@@ -60,6 +62,7 @@ impl Login {
             recent_logins: Default::default(),
             max_stale,
             issuers: Issuers::new(),
+            providers_with_split_groups: Default::default(),
             ldap_outages: LdapOutages::default(),
             rechecks: Rechecks::default(),
             tasks: tasks.clone(),

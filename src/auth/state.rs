@@ -1,6 +1,8 @@
 //! The [`Login`] service and the state that its authentication methods share.
 
+use std::collections::BTreeSet;
 use std::io;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::auth::error::Denied;
@@ -13,8 +15,9 @@ use crate::auth::rechecks::Rechecks;
 use crate::auth::request_limit::{RequestLimits, RequestPermit};
 use crate::auth::throttle::Throttle;
 use crate::auth::token_cache::TokenCache;
+use crate::auth::untrusted_proxies::UntrustedProxies;
 use crate::consensus::Metadata;
-use crate::model::access::{AccountName, Principal};
+use crate::model::access::{AccountName, Principal, ProviderName};
 use crate::state::View;
 use crate::util::audit::Audit;
 use crate::util::last_used::LastUsed;
@@ -32,6 +35,7 @@ pub(super) struct Inner {
     pub metadata: Metadata,
     pub audit: Audit,
     pub proxies: ReverseProxies,
+    pub untrusted_proxies: UntrustedProxies,
     /// Whether authentication is enabled. If `false`, every client has full access.
     pub has_accounts: bool,
     pub passwords: Passwords,
@@ -45,6 +49,8 @@ pub(super) struct Inner {
     pub max_stale: Option<Duration>,
     /// The cached endpoints and keys of OpenID Connect issuers.
     pub issuers: Issuers,
+    /// The providers whose groups claim this node has split at commas, before the upgrade is finalized.
+    pub providers_with_split_groups: Mutex<BTreeSet<ProviderName>>,
     pub ldap_outages: LdapOutages,
     /// The result of the latest periodic directory check of each LDAP user.
     pub rechecks: Rechecks,

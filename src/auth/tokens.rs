@@ -4,12 +4,12 @@
 //! identity) that it was issued for. Its `cred` claim holds the ID of that credential.
 
 use std::io;
-use std::net::IpAddr;
 use std::sync::Arc;
 
 use secrecy::{ExposeSecret, SecretString};
 
 use crate::auth::error::Denied;
+use crate::auth::forwarded::Sender;
 use crate::auth::jwt;
 use crate::auth::jwt::{Claims, TokenUse};
 use crate::auth::secret::secret_hash;
@@ -249,7 +249,7 @@ impl Login {
         requested: Vec<Scope>,
         offline: bool,
     ) -> Result<IssuedTokens, Denied> {
-        self.issue_to(principal, None, requested, offline)
+        self.issue_to(principal, Sender::default(), requested, offline)
     }
 
     /// Like [`Self::issue`], and includes the pulls that `anonymous-from` allows to `client`, and
@@ -257,7 +257,7 @@ impl Login {
     pub(crate) fn issue_to(
         &self,
         principal: &Principal,
-        client: Option<IpAddr>,
+        client: Sender,
         requested: Vec<Scope>,
         offline: bool,
     ) -> Result<IssuedTokens, Denied> {

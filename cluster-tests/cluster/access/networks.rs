@@ -8,7 +8,8 @@ use reqwest::{Method, StatusCode};
 use serde_json::{Value, json};
 
 use crate::harness::admin::{
-    call, expect_ok, fetch_bearer_token, push_small_image, put_user, status_with_bearer,
+    call, expect_ok, fetch_bearer_token, push_small_image, put_policy, put_user,
+    status_with_bearer, token,
 };
 use crate::harness::client::Client;
 use crate::harness::cluster::{ADMIN_PASSWORD, Cluster};
@@ -286,4 +287,62 @@ async fn the_right_password_is_delayed_outside_the_networks() {
             .await
             .is_err()
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn clients_of_an_untrusted_proxy_match_no_rule() {
+    let trusted = [("ROADSTEAD_REGISTRY__TRUSTED_PROXIES", "127.0.9.1")];
+    let cluster = Cluster::start_with_accounts(1, &trusted).await;
+    let admin = cluster.client(0);
+    push_small_image(&cluster, "acme/app").await;
+    put_policy(&admin, "acme", json!({"anonymous-from": "127.0.1.0/24"})).await;
+    let secret = token(&admin, "robot", &["acme/*:pull"]).await;
+    assert_eq!(limit(&admin, "robot", "127.0.1.0/24").await, 200);
+    for (network, name, value, expected) in [
+        (1, "accept", "*/*", 200),
+        (1, "x-forwarded-for", "192.0.2.77", 401),
+        (1, "x-forwarded-for", "127.0.1.2", 401),
+        (1, "forwarded", "for=192.0.2.77", 401),
+        (1, "x-real-ip", "192.0.2.77", 401),
+        (9, "x-forwarded-for", "127.0.1.1", 200),
+        // The untrusted proxy is in front of the trusted one.
+        (9, "x-forwarded-for", "192.0.2.77, 127.0.1.1", 401),
+    ] {
+        let anonymous = client_in(&cluster, network);
+        let robot = anonymous.logged_in("robot", &secret);
+        for (client, path) in [
+            (&anonymous, TAGS),
+            (&robot, "/v2/"),
+            (&robot, "/api/v1/whoami"),
+        ] {
+            let response = client
+                .request(Method::GET, path)
+                .header(name, value)
+                .send()
+                .await;
+            assert_eq!(
+                response.unwrap().status(),
+                expected,
+                "{path} with {name}: {value}"
+            );
+        }
+    }
+    let request = admin
+        .request(Method::GET, "/v2/")
+        .header("x-forwarded-for", "192.0.2.77");
+    assert_eq!(
+        request.send().await.unwrap().status(),
+        200,
+        "admin has no rule"
+    );
+    eventually(
+        "the status names the proxy",
+        Duration::from_secs(20),
+        || async {
+            let conditions = cluster.status(0).await?["conditions"].to_string();
+            (conditions.contains("proxy_untrusted") && conditions.contains("127.0.1.1"))
+                .then_some(())
+        },
+    )
+    .await;
 }

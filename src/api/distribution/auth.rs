@@ -172,7 +172,7 @@ pub fn login_failed(
     };
     if failure.status() == StatusCode::UNAUTHORIZED {
         failure.lapsed = credentials
-            .and_then(|it| login.lapsed(it, denied, origin.client))
+            .and_then(|it| login.lapsed(it, denied, origin.sender()))
             .map(Box::new);
     }
     let account = credentials.and_then(Credentials::name).unwrap_or("token");
@@ -212,14 +212,14 @@ pub async fn authenticate(
         Err(_) if !login.has_accounts() => Credentials::Nothing,
         Err(error) => return Err(login_failed(login, &origin, None, required, &error)),
     };
-    let principal = login.principal(&credentials, origin.client).await;
+    let principal = login.principal(&credentials, origin.sender()).await;
     let is_ignored = match (&principal, required) {
         // containerd cannot leave out the header, so its failure must not end anonymous access.
         (Err(_), RequiredAccess::Repository(name, Action::Pull)) if is_node_login(request) => {
-            login.admits_anonymously(name, origin.client)
+            login.admits_anonymously(name, origin.sender())
         }
         (Err(Denied::Wrong | Denied::Token(_)), RequiredAccess::Repository(name, Action::Pull)) => {
-            login.ignores(&credentials, name, origin.client)
+            login.ignores(&credentials, name, origin.sender())
         }
         _ => Ok(false),
     };

@@ -56,7 +56,7 @@ pub async fn dispatch(
     };
     let Some(required) = auth::required_access(&route) else {
         return match route {
-            Route::Health => health(registry, request, login.rule_address(origin.client)),
+            Route::Health => health(registry, request, login.rule_address(origin.sender())),
             Route::GetToken => Box::pin(token::get(registry, login, request, origin)).await,
             Route::PostToken => Box::pin(token::post(registry, login, request, origin, body)).await,
             _ => {
@@ -83,7 +83,7 @@ pub async fn dispatch(
         };
     };
     disk_reads::wait_for_capacity().await;
-    let client = login.rule_address(origin.client);
+    let client = login.rule_address(origin.sender());
     let authorize = |name: &RepositoryName| {
         let mut repository = match registry.authorize(&caller.principal, action, name) {
             Err(denial @ registry::Error::NotAllowed { .. }) => registry

@@ -3,8 +3,6 @@
 //!
 //! GET follows the distribution token specification. POST follows OAuth 2.0 (RFC 6749, RFC 8693).
 
-use std::net::IpAddr;
-
 use axum::response::Response;
 use http::request::Parts;
 use http::{StatusCode, header};
@@ -18,7 +16,7 @@ use crate::api::distribution::handlers::{WithHeader, json_response};
 use crate::api::distribution::resolve::resolve_scopes;
 use crate::api::distribution::{auth, headers};
 use crate::auth::CI_USERNAME;
-use crate::auth::{Credentials, IssuedTokens, Login, RequestOrigin};
+use crate::auth::{Credentials, IssuedTokens, Login, RequestOrigin, Sender};
 use crate::model::access::{Principal, Scope, Who, parse_scopes};
 use crate::model::timestamp;
 use crate::registry::Registry;
@@ -61,7 +59,7 @@ struct TokenRequest {
     scopes: Vec<Vec<Scope>>,
     /// Whether the client wants a refresh token, as `docker login` does.
     offline: bool,
-    client: Option<IpAddr>,
+    client: Sender,
 }
 
 /// Handles `GET /token`. A request without credentials gets a token for public repositories.
@@ -79,7 +77,7 @@ pub async fn get(
     let token_request = TokenRequest {
         scopes: resolve_scopes(registry, request, parse_scopes(query.values("scope"))),
         offline: query.get("offline_token") == Some("true"),
-        client: origin.client,
+        client: origin.sender(),
     };
     match caller.map(|caller| caller.principal) {
         Ok(principal) if principal.scopes.is_some() => {
@@ -195,7 +193,7 @@ pub async fn post(
                 name: name.to_owned(),
                 password: secret("password")?,
             };
-            let principal = login.principal(&credentials, origin.client).await;
+            let principal = login.principal(&credentials, origin.sender()).await;
             (Some(credentials), principal)
         }
         Some("refresh_token") => {
@@ -203,7 +201,7 @@ pub async fn post(
             (
                 Some(Credentials::Bearer(token.clone())),
                 login
-                    .authenticate_refresh_token(&token, origin.client)
+                    .authenticate_refresh_token(&token, origin.sender())
                     .await,
             )
         }
@@ -212,7 +210,7 @@ pub async fn post(
                 name: CI_USERNAME.to_owned(),
                 password: secret("subject_token")?,
             };
-            let principal = login.principal(&credentials, origin.client).await;
+            let principal = login.principal(&credentials, origin.sender()).await;
             (Some(credentials), principal)
         }
         Some(_) => {
@@ -226,7 +224,7 @@ pub async fn post(
     let token_request = TokenRequest {
         scopes: resolve_scopes(registry, request, parse_scopes(form.values("scope"))),
         offline: form.get("access_type") == Some("offline"),
-        client: origin.client,
+        client: origin.sender(),
     };
     match principal {
         Ok(principal) => {

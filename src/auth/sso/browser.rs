@@ -3,13 +3,12 @@
 //! The browser is redirected to the identity provider and returns with a code. A secret in a signed
 //! cookie ties the two requests together, so any node in any region can finish the sign-in.
 
-use std::net::IpAddr;
-
 use base64::Engine;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use secrecy::SecretString;
 use sha2::{Digest, Sha256};
 
+use crate::auth::forwarded::Sender;
 use crate::auth::jwt::TokenUse;
 use crate::auth::sso::client::Client;
 use crate::auth::sso::error::SignInError;
@@ -71,7 +70,7 @@ impl Login {
         &self,
         provider: &str,
         callback: &str,
-        client: Option<IpAddr>,
+        client: Sender,
     ) -> Result<(String, SecretString), SignInError> {
         self.throttled(client, self.build_authorization_url(provider, callback))
             .await
@@ -119,7 +118,7 @@ impl Login {
         callback: &str,
         cookie: &SecretString,
         params: &CallbackParams<'_>,
-        client: Option<IpAddr>,
+        client: Sender,
     ) -> Result<Principal, SignInError> {
         self.throttled(
             client,
@@ -134,7 +133,7 @@ impl Login {
         callback: &str,
         cookie: &SecretString,
         params: &CallbackParams<'_>,
-        address: Option<IpAddr>,
+        address: Sender,
     ) -> Result<Principal, SignInError> {
         let (cookie, _) = self
             .verify_token(cookie, TokenUse::SignIn)

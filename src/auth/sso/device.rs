@@ -1,10 +1,9 @@
 //! The device flow (RFC 8628) for `roadstead login`: the user enters a code in any browser while
 //! the CLI polls. Nodes keep no state, so the CLI can poll any of them.
 
-use std::net::IpAddr;
-
 use serde::Deserialize;
 
+use crate::auth::forwarded::Sender;
 use crate::auth::sso::browser::{pkce_challenge, scopes};
 use crate::auth::sso::client::{Client, OAuthError};
 use crate::auth::sso::error::SignInError;
@@ -49,7 +48,7 @@ impl Login {
     pub async fn begin_device(
         &self,
         provider: &str,
-        client: Option<IpAddr>,
+        client: Sender,
     ) -> Result<DeviceAuthorization, SignInError> {
         self.throttled(client, self.request_device_authorization(provider))
             .await
@@ -106,7 +105,7 @@ impl Login {
         &self,
         provider: &str,
         device_code: &str,
-        client: Option<IpAddr>,
+        client: Sender,
     ) -> Result<DevicePoll, SignInError> {
         self.throttled(client, self.poll_device_code(provider, device_code, client))
             .await
@@ -116,7 +115,7 @@ impl Login {
         &self,
         provider: &str,
         device_code: &str,
-        address: Option<IpAddr>,
+        address: Sender,
     ) -> Result<DevicePoll, SignInError> {
         let provider = self.provider(provider)?;
         let Ok(issuer) = self.discover_provider(&provider).await else {

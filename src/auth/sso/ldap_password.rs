@@ -4,11 +4,11 @@
 //! most directory queries, and lets users who have logged in before do so during an outage.
 
 use std::io;
-use std::net::IpAddr;
 
 use secrecy::SecretString;
 
 use crate::auth::error::Denied;
+use crate::auth::forwarded::Sender;
 use crate::auth::sso::error::SignInError;
 use crate::auth::sso::ldap::Directory;
 use crate::auth::state::Login;
@@ -45,7 +45,7 @@ impl Login {
         name: &str,
         account: Option<&Account>,
         password: &SecretString,
-        client: Option<IpAddr>,
+        client: Sender,
     ) -> Result<Option<Principal>, Denied> {
         let identity = account.and_then(|account| account.record.identity.as_ref());
         if account.is_some() && identity.is_none() {
@@ -108,7 +108,7 @@ impl Login {
                 }
                 Err(reason) => event(name, Outcome::Denied).with_detail(reason),
             };
-            self.audit().write(event.from(client));
+            self.audit().write(event.from(client.ip));
             return match signed_in {
                 Ok(principal) => Ok(Some(principal)),
                 Err(SignInError::Io(error)) => Err(error.into()),

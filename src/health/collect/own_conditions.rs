@@ -21,7 +21,7 @@ impl Sources {
             && self.metadata.staleness() > max_stale;
         let findings = self.metadata.findings();
         findings.set_notice(codes::PEER_CERTIFICATE_DATES, self.peers.date_errors());
-        let found = self.poll(has_stale_logins, scan)?.into_iter();
+        let found = self.poll(has_stale_logins)?.into_iter();
         let mut polled = Vec::from_iter(found.map(|(code, it)| findings.own_condition(code, it)));
         polled.extend(self.rejected_logins());
         let mut latest = findings.latest();
@@ -31,7 +31,7 @@ impl Sources {
         Ok(())
     }
 
-    fn poll(&self, has_stale_logins: bool, scan: Option<&Scan>) -> io::Result<Vec<(Code, String)>> {
+    fn poll(&self, has_stale_logins: bool) -> io::Result<Vec<(Code, String)>> {
         let (mut found, region) = (Vec::new(), self.peers.identity().region());
         let migration = self.metadata.check_migrated().err();
         found.extend(migration.map(|reason| (codes::MIGRATION_WAITING, reason)));
@@ -54,6 +54,8 @@ impl Sources {
                            `roadstead verify --metadata` to see which ones";
             found.push((codes::STATES_DIFFER, message.to_owned()));
         }
+        found.extend(self.login.proxy_conditions()?);
+        found.extend(self.login.group_claim_condition()?);
         let refused = self.metadata.proposer().trials.warning();
         found.extend(refused.map(|it| (codes::COMMAND_REFUSED, it)));
         let tls = self.registry.as_ref().and_then(|it| it.tls());
@@ -87,14 +89,6 @@ impl Sources {
                 format!("region {region} refused a pull: {reason}"),
             )
         }));
-        let blocks = scan.iter().flat_map(|it| &it.ineffective_blocks);
-        if let Some(ids) = abridged(&Vec::from_iter(blocks.map(String::as_str))) {
-            let message = format!(
-                "images that were stored after their ID was blocked are still served; repeat \
-                 `roadstead image block` with its `--reason` for {ids}"
-            );
-            found.push((codes::BLOCK_INEFFECTIVE, message));
-        }
         Ok(found)
     }
 

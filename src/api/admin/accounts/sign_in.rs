@@ -160,9 +160,10 @@ async fn begin_browser(
 ) -> Result<Response, ApiError> {
     let (parts, _) = request.into_parts();
     let source = api.login.request_origin(&parts);
+    let sender = source.sender();
     let origin = source.origin.unwrap_or_default();
     let callback = callback(&origin, &provider);
-    let started = api.login.begin_sign_in(&provider, &callback, source.client);
+    let started = api.login.begin_sign_in(&provider, &callback, sender);
     match started.await {
         Ok((authorization_url, sign_in_state)) => {
             let sign_in_state = sign_in_state.expose_secret();
@@ -200,6 +201,7 @@ async fn finish_browser(
 ) -> Result<Response, ApiError> {
     let (parts, _) = request.into_parts();
     let source = api.login.request_origin(&parts);
+    let sender = source.sender();
     let origin = source.origin.unwrap_or_default();
     let Query(query) = query.unwrap_or_default();
     let sign_in_state = find_cookie(&parts.headers, SIGN_IN_COOKIE);
@@ -210,9 +212,9 @@ async fn finish_browser(
                 state: &query.state,
                 issuer: query.iss.as_deref(),
             };
-            let (callback, client) = (callback(&origin, &provider), source.client);
+            let callback = callback(&origin, &provider);
             api.login
-                .finish_sign_in(&provider, &callback, &sign_in_state, &params, client)
+                .finish_sign_in(&provider, &callback, &sign_in_state, &params, sender)
                 .await
         }
         ("", None) => Err(SignInError::Stray("the sign-in cookie is missing")),
@@ -249,7 +251,7 @@ async fn begin_device(
     request: Request,
 ) -> ApiResult<DeviceCode> {
     let (parts, _) = request.into_parts();
-    let client = api.login.request_origin(&parts).client;
+    let client = api.login.request_origin(&parts).sender();
     let device = api.login.begin_device(&provider, client).await?;
     Ok(Json(DeviceCode {
         device_code: device.device_code,
@@ -268,7 +270,7 @@ async fn finish_device(
 ) -> ApiResult<DeviceAnswer> {
     let (parts, body) = request.into_parts();
     let Body(poll) = Body::<DeviceRequest>::read(body).await?;
-    let client = api.login.request_origin(&parts).client;
+    let client = api.login.request_origin(&parts).sender();
     let result = api
         .login
         .finish_device(&provider, &poll.device_code, client)

@@ -317,7 +317,7 @@ async fn replace_paths(
     if let Some(setup) = &mut setup {
         setup.address = api
             .login
-            .rule_address(api.login.request_origin(&parts).client);
+            .rule_address(api.login.request_origin(&parts).sender());
     }
     let view = api.metadata.view();
     let (nodes, earlier) = (view.nodes()?, view.path_record(&name)?.probes);
