@@ -138,6 +138,23 @@ impl LdapServer {
 
     /// Replaces all values of an attribute.
     pub async fn set(&self, dn: &str, attribute: &str, value: &str) {
+        let mut ldap = self.connect_as_root().await;
+        let set = ldap3::Mod::Replace(attribute, HashSet::from([value]));
+        let changed = ldap
+            .modify(dn, vec![set])
+            .await
+            .and_then(ldap3::LdapResult::success);
+        changed.expect("change the entry");
+    }
+
+    pub async fn delete(&self, dn: &str) {
+        let deleted = self.connect_as_root().await.delete(dn).await;
+        deleted
+            .and_then(ldap3::LdapResult::success)
+            .expect("delete the entry");
+    }
+
+    async fn connect_as_root(&self) -> ldap3::Ldap {
         let (connection, mut ldap) = ldap3::LdapConnAsync::new(&self.plain())
             .await
             .expect("connect");
@@ -145,11 +162,6 @@ impl LdapServer {
         ldap.simple_bind(ROOT_DN, ROOT_PASSWORD)
             .await
             .expect("log in");
-        let set = ldap3::Mod::Replace(attribute, HashSet::from([value]));
-        let changed = ldap
-            .modify(dn, vec![set])
-            .await
-            .and_then(ldap3::LdapResult::success);
-        changed.expect("change the entry");
+        ldap
     }
 }

@@ -7,13 +7,13 @@
 //! which accounts exist.
 
 use std::io;
-use std::net::IpAddr;
 
 use futures_util::FutureExt;
 use secrecy::{ExposeSecret, SecretString};
 
 use crate::auth::credentials::Credentials;
 use crate::auth::error::Denied;
+use crate::auth::forwarded::Sender;
 use crate::auth::issued_token::unverified_claims;
 use crate::auth::secret::{SECRET_PREFIX, secret_hash};
 use crate::auth::state::Login;
@@ -29,7 +29,7 @@ impl Login {
     pub async fn principal(
         &self,
         credentials: &Credentials,
-        client: Option<IpAddr>,
+        client: Sender,
     ) -> Result<Principal, Denied> {
         if !self.inner.has_accounts {
             // Authentication is disabled, so every client has full access.
@@ -57,8 +57,11 @@ impl Login {
                     .await
             }
         };
-        let principal = self.check_network(principal?, client)?;
+        let mut principal = self.check_network(principal?, client)?;
         if let Some(secret) = credentials.secret() {
+            if secret.expose_secret().starts_with(SECRET_PREFIX) {
+                principal = self.recheck(principal).boxed().await?;
+            }
             let name = credentials.name().unwrap_or_default();
             self.record_login(name, secret, &principal, client);
         }
@@ -72,7 +75,7 @@ impl Login {
         &self,
         credentials: &Credentials,
         repository: &RepositoryName,
-        client: Option<IpAddr>,
+        client: Sender,
     ) -> io::Result<bool> {
         let view = self.view();
         let Some(secret) = credentials.secret() else {
@@ -93,7 +96,7 @@ impl Login {
     pub(crate) fn admits_anonymously(
         &self,
         repository: &RepositoryName,
-        client: Option<IpAddr>,
+        client: Sender,
     ) -> io::Result<bool> {
         let view = self.view();
         Ok(view.policy(&repository.into())?.public.value
@@ -145,7 +148,7 @@ impl Login {
         &self,
         name: &str,
         password: &SecretString,
-        client: Option<IpAddr>,
+        client: Sender,
     ) -> Result<Principal, Denied> {
         if name == ci::USERNAME {
             return self.by_ci_token(password, client).await;
@@ -183,7 +186,7 @@ impl Login {
         let throttle = || {
             self.inner
                 .throttle
-                .wait(name, client)
+                .wait(name, client.ip)
                 .map(|permit| permit.ok_or(Denied::Busy))
         };
         let (hash, passwords) = (stored.map(|(_, hash)| hash), &self.inner.passwords);
@@ -208,8 +211,8 @@ impl Login {
             _ => self.authenticate_ldap(name, user, password, client).await?,
         };
         match &principal {
-            Some(_) => self.inner.throttle.record_success(name, client),
-            None => self.inner.throttle.record_failure(name, client),
+            Some(_) => self.inner.throttle.record_success(name, client.ip),
+            None => self.inner.throttle.record_failure(name, client.ip),
         }
         principal.ok_or(Denied::Wrong)
     }

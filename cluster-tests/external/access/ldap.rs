@@ -301,7 +301,7 @@ async fn restart_hours_later(cluster: &mut Cluster, hours: u64) {
 #[tokio::test(flavor = "multi_thread")]
 async fn refresh_tokens_and_sessions_end_with_the_password_or_the_directory_entry() {
     let names = [
-        "stays", "changes", "resets", "disabled", "filtered", "demoted",
+        "stays", "changes", "resets", "disabled", "filtered", "demoted", "deleted",
     ];
     let dn = |uid: &str| format!("uid={uid},{PEOPLE_DN}");
     let ldif = names.map(|name| staff(name, "")).concat()
@@ -315,6 +315,21 @@ async fn refresh_tokens_and_sessions_end_with_the_password_or_the_directory_entr
     for name in names {
         tokens.insert(name, refresh_token(&admin, name, "secret").await);
     }
+    let mut keys = std::collections::HashMap::new();
+    for name in names {
+        let (user, path) = (admin.logged_in(name, "secret"), "/api/v1/accounts/laptop");
+        let key = json!({"kind": "key", "owner": name});
+        keys.insert(
+            name,
+            expect_ok(call(&user, Method::PUT, &format!("{path}-{name}"), &key).await),
+        );
+    }
+    let key_status = async |owner: &str| {
+        let [name, secret] = ["name", "secret"].map(|field| keys[owner][field].as_str().unwrap());
+        let response = admin.logged_in(name, secret).get("/v2/").await.unwrap();
+        assert_eq!(who_am_i(&admin, name, secret).await.0, response.status());
+        response.status()
+    };
     let mut sessions = Vec::new();
     for name in ["changes", "disabled"] {
         let request = admin
@@ -358,8 +373,16 @@ async fn refresh_tokens_and_sessions_end_with_the_password_or_the_directory_entr
     directory
         .set(&format!("cn=ops,{PEOPLE_DN}"), "member", &dn("stays"))
         .await;
+    directory.delete(&dn("deleted")).await;
     restart_hours_later(&mut cluster, 2).await;
     for name in names {
+        // A key does not depend on its owner's password.
+        let has_key = ["stays", "changes", "resets"].contains(&name);
+        assert_eq!(
+            key_status(name).await,
+            if has_key { 200 } else { 401 },
+            "{name}"
+        );
         let expected = if name == "stays" { 200 } else { 401 };
         assert_eq!(renew(&admin, &tokens[name]).await, expected, "{name}");
         assert_eq!(
@@ -373,8 +396,14 @@ async fn refresh_tokens_and_sessions_end_with_the_password_or_the_directory_entr
     expect_ok(who_am_i(&admin, "stays", "secret").await);
     assert_eq!(renew(&admin, &tokens["stays"]).await, StatusCode::OK);
 
+    // A login records the remaining groups.
+    expect_ok(who_am_i(&admin, "demoted", "secret").await);
+    assert_eq!(key_status("demoted").await, StatusCode::OK);
+
     // An outage neither ends a token nor revives one.
     drop(directory);
+    assert_eq!(key_status("resets").await, StatusCode::OK);
+    assert_eq!(key_status("deleted").await, StatusCode::UNAUTHORIZED);
     assert_eq!(renew(&admin, &new_token).await, StatusCode::OK);
     assert_eq!(
         renew(&admin, &tokens["disabled"]).await,

@@ -19,6 +19,7 @@ use ldap3::{
 use rustls::ClientConfig;
 use secrecy::{ExposeSecret, SecretString};
 
+use crate::auth::rechecks::Rejection;
 use crate::auth::sso::error::SignInError;
 use crate::auth::sso::ldap_entry::{
     Entry, ID_ATTRIBUTES, NAME_ATTRIBUTES, USER_ATTRIBUTES, subject_filter,
@@ -111,7 +112,7 @@ impl<'a> Directory<'a> {
         self,
         identity: &'a Identity,
         now_ms: u64,
-    ) -> Result<Option<&'static str>, SignInError> {
+    ) -> Result<Option<Rejection>, SignInError> {
         let result = self.query(|connection| connection.recheck(identity, now_ms));
         result.await.map_err(|reason| self.unavailable(&reason))
     }
@@ -238,7 +239,7 @@ impl Connection<'_> {
         mut self,
         identity: &Identity,
         now_ms: u64,
-    ) -> Result<Option<&'static str>, String> {
+    ) -> Result<Option<Rejection>, String> {
         let (provider, settings) = (self.directory.provider, self.directory.settings);
         let (subject, any_user) = (&identity.subject, settings.filter.replace("{}", "*"));
         let (base, filter) = match canonical_dn(subject) {
@@ -254,20 +255,19 @@ impl Connection<'_> {
                 && user.has_attributes(&provider.settings.claims)
         });
         let Some(user) = user else {
-            return Ok(Some(
-                "the user is disabled or no longer allowed in the LDAP directory",
-            ));
+            return Ok(Some(Rejection::Removed));
         };
-        if user.is_password_changed_after(identity.at_ms) {
-            return Ok(Some("the user's LDAP password has changed"));
-        }
         let name = self.name_of(&user).unwrap_or(user.dn());
         let groups = self.group_names(&user, name).await?;
         let _ = self.ldap.unbind().await;
         let current: BTreeSet<&str> = provider.groups_of(&groups).collect();
         let mut recorded = provider.groups_of(&identity.groups);
-        let has_lost_group = recorded.any(|group| !current.contains(group));
-        Ok(has_lost_group.then_some("the user's LDAP groups have changed"))
+        if recorded.any(|group| !current.contains(group)) {
+            return Ok(Some(Rejection::LostGroup));
+        }
+        // Checked last, because this change alone does not affect access keys.
+        let has_new_password = user.is_password_changed_after(identity.at_ms);
+        Ok(has_new_password.then_some(Rejection::NewPassword))
     }
 
     /// Checks that at least one user exists, and returns the ambiguous names in the group mappings.
