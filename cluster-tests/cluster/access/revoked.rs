@@ -303,6 +303,46 @@ async fn restarted_region_refuses_a_robot_that_was_removed_meanwhile() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn stale_region_gives_a_removed_administrator_no_backup() {
+    let mut cluster = Cluster::start_with_accounts(3, &[]).await;
+    let image = push_small_image(&cluster, "acme/app").await;
+    let secret = token(&cluster.client(0), "bot", &["*:admin"]).await;
+    let bot = cluster.client(2).logged_in("bot", &secret);
+    let blob = format!("/api/v1/backup/blobs/{}", image.blobs[0].0);
+    let (metadata, audit) = ("/api/v1/backup/metadata", "/api/v1/audit");
+    let exports = [metadata, &blob, audit, "/api/v1/configuration"];
+    let status = async |client: &Client, path: &str| client.get(path).await.unwrap().status();
+    for path in exports {
+        assert_eq!(status(&bot, path).await, 200, "{path}");
+    }
+    cluster.kill(2);
+    let admin = cluster.client(0);
+    expect_ok(call(&admin, Method::DELETE, "/api/v1/accounts/bot", &Value::Null).await);
+    cluster.kill(0);
+    cluster.kill(1);
+    cluster.run(2);
+    assert_eq!(first_response(&bot).await.status(), 200);
+    for path in exports {
+        assert_eq!(status(&bot, path).await, 503, "{path}");
+    }
+    for path in ["/token", "/api/v1/repositories", "/api/v1/status"] {
+        assert_eq!(status(&bot, path).await, 200, "{path}");
+    }
+    for path in [metadata, audit] {
+        assert_eq!(status(&cluster.socket_client(2), path).await, 200, "{path}");
+    }
+    // No request succeeds while the node catches up, not even one that it has already authenticated.
+    cluster.run(0);
+    cluster.run(1);
+    eventually("the robot is unknown", Duration::from_secs(60), || async {
+        let status = status(&bot, metadata).await;
+        assert_ne!(status, 200);
+        (status == 401).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn restart_does_not_reset_the_age_of_a_partitioned_region() {
     let mut cluster = Cluster::start_with_accounts(3, &[]).await;
     push_small_image(&cluster, "acme/app").await;

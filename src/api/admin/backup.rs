@@ -1,7 +1,7 @@
 //! Routes for online backups: stream a metadata snapshot and blobs, and record a finished backup.
 //!
 //! All of them require `*:admin`. A snapshot contains every password hash and the cluster's signing
-//! keys.
+//! keys, so a node that may have missed a revocation serves data only on its admin socket.
 
 use std::collections::BTreeSet;
 use std::io;
@@ -114,6 +114,7 @@ fn backup_state(api: &Api) -> io::Result<BackupState> {
 }
 
 async fn metadata(State(api): State<Api>, caller: Caller) -> Result<Response, ApiError> {
+    caller.confirm_permissions("backup").await?;
     let snapshot = api.metadata.take_snapshot(SNAPSHOT_TIMEOUT).await?;
     let actor = &caller.actor();
     let event = Event::new(actor, "backup", "metadata", Outcome::Done).at_index(snapshot.index);
@@ -128,7 +129,12 @@ async fn metadata(State(api): State<Api>, caller: Caller) -> Result<Response, Ap
     Ok(response)
 }
 
-async fn blob(State(api): State<Api>, Path(digest): Path<String>) -> Result<Response, ApiError> {
+async fn blob(
+    State(api): State<Api>,
+    caller: Caller,
+    Path(digest): Path<String>,
+) -> Result<Response, ApiError> {
+    caller.confirm_permissions("backup").await?;
     let digest: Digest = digest
         .parse()
         .map_err(|error| ApiError::invalid(error, HINT))?;

@@ -7,7 +7,6 @@
 //! requests must authenticate. A short-lived registry token has no admin permissions.
 
 use std::io;
-use std::net::IpAddr;
 use std::sync::{Arc, Mutex};
 
 use axum::extract::FromRequestParts;
@@ -18,13 +17,13 @@ use futures_util::FutureExt;
 use crate::api::admin::call::api::Api;
 use crate::api::admin::call::cookie::{CONSOLE_HEADER, session_token};
 use crate::api::admin::call::error::{ApiError, login_unavailable, node_stalled, unavailable};
-use crate::auth::{Credentials, Denied};
+use crate::auth::{Credentials, Denied, Sender};
 use crate::consensus::WriteError;
 use crate::model::access::networks::Networks;
 use crate::model::access::{AccountName, Grant, Pattern, Principal, Rights, Who};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
-use crate::model::topology::{AdminSocket, Client};
+use crate::model::topology::AdminSocket;
 use crate::state::View;
 use crate::state::machine::access::authority::changes_access;
 use crate::state::machine::version::sets_networks;
@@ -34,6 +33,7 @@ use crate::util::budget::Budget;
 use crate::util::locks::Locked;
 
 const BASIC_CHALLENGE: HeaderValue = HeaderValue::from_static("Basic realm=\"registry\"");
+const REVOKED: &str = "the credentials or their admin permission have been revoked";
 
 /// The authenticated sender of a request.
 #[derive(Clone)]
@@ -47,12 +47,11 @@ pub struct Caller {
     /// Set if this node's view of the permissions is older than `registry.auth_max_stale`. Holds
     /// the message with which access to private repositories is denied.
     pub(super) stale_permissions_reason: Option<&'static str>,
-    /// The client's address, for the audit log.
-    client_ip: Option<IpAddr>,
+    sender: Sender,
+    /// Whether this node may have lacked revocations when it authenticated the caller.
+    was_stale: bool,
     /// The networks to which the caller is limited, if any.
     pub networks: Option<Networks>,
-    /// The address of a proxy that has forwarded the request, but is not trusted.
-    untrusted_proxy: Option<IpAddr>,
     /// Whether the request carries a console session instead of credentials.
     pub is_session: bool,
     /// The identity of a CI token whose grant passed the latest check, if the token has several.
@@ -84,8 +83,9 @@ impl Caller {
         if !request.method.is_safe() && api.metadata.metadata_volume().is_stalled() {
             return Err(node_stalled());
         }
+        let was_stale = api.metadata.check_fresh().is_err();
         let login = &api.login;
-        let client_ip = login.request_origin(request).client;
+        let sender = login.request_origin(request).sender();
         let principal = match request.extensions.get::<AdminSocket>() {
             Some(AdminSocket) => {
                 let rule = request.headers.get(Who::RULE_HEADER);
@@ -94,12 +94,10 @@ impl Caller {
                 ))
             }
             // `WWW-Authenticate` would make the browser show its own password prompt.
-            None if request.headers.contains_key(CONSOLE_HEADER) => {
-                principal(api, request, client_ip)
-                    .await
-                    .map_err(|refused| refused.without(header::WWW_AUTHENTICATE))?
-            }
-            None => principal(api, request, client_ip).await?,
+            None if request.headers.contains_key(CONSOLE_HEADER) => principal(api, request, sender)
+                .await
+                .map_err(|refused| refused.without(header::WWW_AUTHENTICATE))?,
+            None => principal(api, request, sender).await?,
         };
         let stale_permissions_reason = match login.check_age(&principal).await {
             Err(Denied::Io(error)) => return Err(error.into()),
@@ -113,23 +111,16 @@ impl Caller {
             Some(name) => view.account(name)?,
             None => None,
         };
-        let is_untrusted = |ip: &IpAddr| {
-            request.headers.contains_key("x-forwarded-for")
-                && request
-                    .extensions
-                    .get()
-                    .is_some_and(|Client(direct)| direct.ip().to_canonical() == *ip)
-        };
         let caller = Caller {
             networks: view.networks_of(&principal.who)?,
-            untrusted_proxy: login.rule_address(client_ip).filter(is_untrusted),
             administers: view.administers(&principal, now_ms)?,
             permitted_by: Arc::default(),
             api: api.clone(),
             principal,
             account,
             stale_permissions_reason,
-            client_ip,
+            sender,
+            was_stale,
             is_session: login.has_accounts() && session_token(&request.headers).is_some(),
         };
         let widest = caller
@@ -144,16 +135,12 @@ impl Caller {
 }
 
 /// Authenticates a request by its session cookie or its `Authorization` header.
-async fn principal(
-    api: &Api,
-    request: &Parts,
-    client_ip: Option<IpAddr>,
-) -> Result<Principal, ApiError> {
+async fn principal(api: &Api, request: &Parts, sender: Sender) -> Result<Principal, ApiError> {
     let login = &api.login;
     if login.has_accounts()
         && let Some(token) = session_token(&request.headers)
     {
-        return match login.authenticate_session(&token, client_ip).await {
+        return match login.authenticate_session(&token, sender).await {
             Err(Denied::Io(error)) => Err(error.into()),
             principal => principal.map_err(unauthorized),
         };
@@ -163,7 +150,7 @@ async fn principal(
         credentials => credentials,
     };
     let principal = match &credentials {
-        Ok(credentials) => login.principal(credentials, client_ip).await,
+        Ok(credentials) => login.principal(credentials, sender).await,
         Err(_) => Err(Denied::Wrong),
     };
     let denied = match principal {
@@ -179,7 +166,7 @@ async fn principal(
     let credentials = credentials.ok();
     if let Some(lapsed) = credentials
         .as_ref()
-        .and_then(|it| login.lapsed(it, &denied, client_ip))
+        .and_then(|it| login.lapsed(it, &denied, sender))
     {
         login.record_rejection(&lapsed);
     }
@@ -190,7 +177,7 @@ async fn principal(
     let event = Event::new(actor, "login", request.uri.path(), Outcome::Denied);
     login
         .audit()
-        .write(event.from(client_ip).with_detail(&denied));
+        .write(event.from(sender.ip).with_detail(&denied));
     let error = |status, code, hint| ApiError::new(status, code, &denied, hint);
     Err(if matches!(denied, Denied::Busy) {
         let hint = "try again in a few seconds";
@@ -265,6 +252,42 @@ impl Caller {
         }
     }
 
+    /// Returns whether the caller is valid in `view`, and has lost none of its admin permissions.
+    fn is_unrevoked(&self, view: &View) -> io::Result<bool> {
+        let administers = view.administers(&self.principal, self.now_ms())?;
+        let is_kept = |own: &Pattern| administers.iter().any(|pattern| pattern.covers(own));
+        Ok(view.is_live(&self.principal, self.now_ms())? && self.administers.iter().all(is_kept))
+    }
+
+    /// Checks the caller again, on state that has every acknowledged revocation. Fails with 503 if
+    /// this node cannot be sure of that. The admin socket needs no such check.
+    pub(crate) async fn confirm_permissions(&self, action: &str) -> Result<(), ApiError> {
+        if self.principal.account().is_none() {
+            return Ok(());
+        }
+        let metadata = &self.api.metadata;
+        let check = |view: &View| self.is_unrevoked(view);
+        let read = metadata.read(check).boxed().await?;
+        let confirmed = match read.staleness {
+            None => Ok(read.value),
+            // Waits for the end of an election.
+            Some(_) => metadata.confirm(Budget::default(), check).boxed().await,
+        };
+        let (reason, error) = match confirmed {
+            Ok(true) => return Ok(()),
+            Ok(false) => (REVOKED, unauthorized(REVOKED)),
+            Err(_) => {
+                let reason = "no leader confirms that this node knows every revoked credential";
+                let message = format!("this operation ({action}) is unavailable, because {reason}");
+                let hint = "use another region, or run the command on this node's host with \
+                    `--data-dir DIR`";
+                (reason, ApiError::service_unavailable(message, hint))
+            }
+        };
+        self.audit(self.event(action, "", Outcome::Denied).with_detail(reason));
+        Err(error)
+    }
+
     /// Requires `*:admin` if the account `name` belongs to a scanner.
     pub fn guard_scanner_account(&self, name: &str, action: &str) -> Result<(), ApiError> {
         if self.api.metadata.view().is_scanner_account(name)? {
@@ -331,7 +354,7 @@ impl Caller {
             .login
             .audit()
             .of(&self.principal)
-            .write(event.from(self.client_ip));
+            .write(event.from(self.sender.ip));
     }
 
     /// Runs `write`, and records it in the audit log if the client disconnects before it ends.
@@ -343,7 +366,7 @@ impl Caller {
     ) -> T {
         let event = self
             .event(action, target, Outcome::Failed)
-            .from(self.client_ip);
+            .from(self.sender.ip);
         self.api
             .login
             .audit()
@@ -366,7 +389,7 @@ impl Caller {
 
     /// Refuses a change of access after which no administrator can log in from the caller's address.
     pub fn lockout(&self, view: &View, command: &Command) -> io::Result<Option<pb::Refused>> {
-        let client = self.api.login.rule_address(self.client_ip);
+        let client = self.api.login.rule_address(self.sender);
         let is_locked_out = self.account.is_some()
             && self.is_global_admin()
             && view.locks_out(command, self.principal.as_str(), client, self.now_ms())?;
@@ -376,7 +399,7 @@ impl Caller {
                 "the change would lock out the last administrator who can log in from {}; include \
                  that address, or run the command from the new network or with `--data-dir`",
                 client.map_or(
-                    "behind a proxy that forwards no address".to_owned(),
+                    "behind a proxy that is not trusted or forwards no address".to_owned(),
                     |client| client.to_string()
                 )
             ),
@@ -385,21 +408,9 @@ impl Caller {
 
     /// Warns about the proxies that a network rule contains.
     pub fn proxy_warnings(&self, rule: &Networks) -> Vec<String> {
-        let untrusted = self
-            .untrusted_proxy
-            .filter(|proxy| rule.contains(*proxy))
-            .map(|proxy| {
-                format!(
-                    "the rule contains {proxy}, a proxy that is not in registry.trusted_proxies, \
-                     so all of its clients match"
-                )
-            });
-        self.api
-            .login
-            .proxy_warning(rule)
-            .into_iter()
-            .chain(untrusted)
-            .collect()
+        let login = &self.api.login;
+        let untrusted = login.untrusted_proxy_warning(rule, self.sender);
+        Vec::from_iter(login.proxy_warning(rule).into_iter().chain(untrusted))
     }
 
     /// Commits a command. Checks the access guards first, because the state machine does not know which administrators have expired.
@@ -407,6 +418,14 @@ impl Caller {
         let (metadata, budget) = (&self.api.metadata, Budget::default());
         if changes_access(&command) || sets_networks(&command) {
             let check = |view: &View| {
+                // The request may have waited for the end of a partition.
+                if self.was_stale && !self.is_unrevoked(view)? {
+                    let refused = pb::Refused {
+                        reason: pb::Reason::NotAllowed.into(),
+                        message: REVOKED.to_owned(),
+                    };
+                    return Ok((Some(refused), view.applied_index()?));
+                }
                 let guarded = changes_access(&command)
                     .then(|| view.check_access_change(&command, self.now_ms()));
                 let refused = guarded

@@ -19,20 +19,17 @@ use crate::util::budget::Budget;
 
 const CONFIGURATION_PATH: &str = "/api/v1/configuration";
 const APPLY_ACTION: &str = "configuration-apply";
+const SHOW_ACTION: &str = "configuration-show";
 const PLAN_ACTION: &str = "configuration-plan";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get(
-            CONFIGURATION_PATH,
-            show,
-            Access::GlobalAdmin("configuration-show"),
-        )
-        .summary("Get the configuration, with placeholders for secrets")
-        .response::<Configuration>()
-        .query_param("ci", "`true` to include the CI identities")
-        .query_param("signers", "`true` to include the keyless signers")
-        .query_param("blocks", "`true` to include the blocked digests"),
+        Route::get(CONFIGURATION_PATH, show, Access::GlobalAdmin(SHOW_ACTION))
+            .summary("Get the configuration, with placeholders for secrets")
+            .response::<Configuration>()
+            .query_param("ci", "`true` to include the CI identities")
+            .query_param("signers", "`true` to include the keyless signers")
+            .query_param("blocks", "`true` to include the blocked digests"),
         Route::post(
             "/api/v1/configuration/plan",
             preview,
@@ -50,13 +47,15 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-/// Waits until this node has every acknowledged write.
-async fn catch_up(api: &Api) -> Result<(), ApiError> {
-    Ok(api.metadata.confirm(Budget::default(), |_| Ok(())).await?)
+/// Waits until this node has every acknowledged write, which may include the caller's revocation.
+async fn catch_up(api: &Api, caller: &Caller, action: &str) -> Result<(), ApiError> {
+    api.metadata.confirm(Budget::default(), |_| Ok(())).await?;
+    caller.confirm_permissions(action).await
 }
 
 async fn show(
     State(api): State<Api>,
+    caller: Caller,
     query: QueryParams<Vec<(String, String)>>,
 ) -> ApiResult<Configuration> {
     let query = parse_query(query, "see `roadstead dump --help`")?;
@@ -65,7 +64,7 @@ async fn show(
             .iter()
             .any(|(name, value)| name == section && value == "true")
     };
-    catch_up(&api).await?;
+    catch_up(&api, &caller, SHOW_ACTION).await?;
     let mut configuration = api.walk(dump).await?;
     // An earlier client cannot parse or apply these sections.
     configuration.ci.retain(|_, _| wants("ci"));
@@ -86,7 +85,7 @@ async fn plan_request(
         Body::<ConfigurationRequest>::read_up_to(body, MAX_CONFIGURATION_BYTES).await?;
     // The plan must see `admin`, which the file may declare too.
     api.await_first_account().await?;
-    catch_up(api).await?;
+    catch_up(api, caller, PLAN_ACTION).await?;
     let context = Context::new(api, caller, origin, request.secrets, request.prune);
     let configuration = request.configuration;
     let caller = caller.clone();
