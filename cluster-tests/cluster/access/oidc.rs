@@ -50,7 +50,8 @@ async fn only_verified_and_matching_claims_admit_and_name_a_user() {
     let settings = json!({"claims": {"email": "*@example.com"}, "name_claim": "email"});
     add_provider(&admin, &provider.url, SECRET, settings).await;
     let path = format!("/api/v1/accounts/{boss}/provider");
-    expect_ok(call(&admin, Method::PUT, &path, &json!({"provider": "corp"})).await);
+    let link = json!({"provider": "corp", "subject": "2"});
+    expect_ok(call(&admin, Method::PUT, &path, &link).await);
     for flag in [json!(false), json!("false")] {
         let claims = json!({"sub": "1", "email": boss, "email_verified": flag});
         assert_eq!(sign_in(&cluster, &provider, claims).await, REFUSED);
@@ -71,7 +72,8 @@ async fn only_verified_and_matching_claims_admit_and_name_a_user() {
         (json!(["Ops"]), REFUSED),
         (json!(["Ops", "Devs"]), "ivan@example.com"),
         (json!("Devs"), "ivan@example.com"),
-        (json!("Ops, Devs"), "ivan@example.com"),
+        (json!("Ops, Devs"), REFUSED),
+        (json!("[\"Devs\"]"), REFUSED),
     ] {
         let claims = json!({"sub": "3", "preferred_username": "иван", "email": "ivan@example.com", "groups": groups});
         assert_eq!(sign_in(&cluster, &provider, claims).await, expected);
@@ -95,6 +97,51 @@ async fn only_verified_and_matching_claims_admit_and_name_a_user() {
         let claims = json!({"sub": subject, "preferred_username": name, "groups": "Devs"});
         assert_eq!(sign_in(&cluster, &provider, claims).await, expected);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn names_that_users_choose_grant_nothing() {
+    let cluster = Cluster::start_with_accounts(1, &[]).await;
+    let (admin, provider) = (cluster.client(0), Provider::start().await);
+    let send = async |method: Method, path: &str, body: Value| {
+        expect_ok(call(&admin, method, &format!("/api/v1/{path}"), &body).await)
+    };
+    // A link without a subject outlives the directory for which it was made.
+    put_user(&admin, "ann", "a local password", &["*:admin"]).await;
+    let directory = json!({"ldap": {"urls": ["ldap://127.0.0.1:9"], "base": "dc=example"}});
+    send(Method::PUT, "providers/corp", directory).await;
+    send(
+        Method::PUT,
+        "accounts/ann/provider",
+        json!({"provider": "corp"}),
+    )
+    .await;
+    send(Method::DELETE, "providers/corp", Value::Null).await;
+    send(Method::PUT, "groups/operators", json!({})).await;
+    let settings = json!({"groups": {"Platform Team": ["operators"]}});
+    add_provider(&admin, &provider.url, SECRET, settings).await;
+    let claims = json!({"sub": "1", "preferred_username": "ann"});
+    assert_eq!(
+        sign_in(&cluster, &provider, claims).await,
+        "/#/sign-in/taken"
+    );
+
+    for (separator, is_operator) in [("", false), (";", false), (",", true)] {
+        send(
+            Method::PUT,
+            "providers/corp",
+            json!({"groups_separator": separator}),
+        )
+        .await;
+        provider.state().user_claims = json!({"sub": "2", "groups": "Interns, Platform Team"});
+        let mut browser = Browser::new();
+        assert_eq!(browser.sign_in(&cluster.registry(0)).await, "/");
+        let me = browser.call(&admin, Method::GET, "/api/v1/whoami", &Value::Null);
+        let me = expect_ok(me.await).to_string();
+        assert_eq!(me.contains("operators"), is_operator, "{separator:?}: {me}");
+    }
+    let dump = send(Method::GET, "configuration", Value::Null).await;
+    assert_eq!(dump["providers"]["corp"]["groups_separator"], ",");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -436,7 +436,7 @@ fn body(method: &str, path: &str) -> Value {
         ("PUT", "/api/v1/providers/corp") => {
             json!({"issuer": "http://127.0.0.1:9", "client_id": "registry"})
         }
-        ("PUT", "/api/v1/accounts/person/provider") => json!({"provider": "corp"}),
+        ("PUT", "/api/v1/accounts/person/provider") => json!({"provider": "corp", "subject": "1"}),
         ("POST", "/api/v1/sign-in/corp/token") => json!({"device_code": "x"}),
         ("PUT", "/api/v1/blocks/acme/app:v1") => json!({"reason": "test"}),
         ("PUT", "/api/v1/signers/release") => crate::harness::keyless::signer(),

@@ -315,13 +315,19 @@ async fn linked_account_keeps_its_password() {
     put_user(&admin, "ann", "her own password", &["acme/*:pull"]).await;
     add_provider(&admin, &provider.url, SECRET, json!({})).await;
     assert_eq!(Browser::new().sign_in(&registry).await, "/#/sign-in/taken");
-    let linked =
-        run(command(&["user", "link", "ann", "corp", "--data-dir"]).arg(cluster.data_dir(0)));
+    let link = |options: &[&str]| {
+        let mut link = command(&["user", "link", "ann", "corp", "--data-dir"]);
+        run(link.arg(cluster.data_dir(0)).args(options))
+    };
+    let refused = link(&[]);
+    let text = output_text(&refused);
     assert!(
-        output_text(&linked).contains("as ann gets this account"),
-        "{}",
-        output_text(&linked)
+        !refused.status.success() && text.contains("--subject"),
+        "{text}"
     );
+    assert_eq!(Browser::new().sign_in(&registry).await, "/#/sign-in/taken");
+    let linked = link(&["--subject", "1"]);
+    assert!(linked.status.success(), "{}", output_text(&linked));
     let mut browser = Browser::new();
     assert_eq!(browser.sign_in(&registry).await, "/");
     let me = expect_ok(

@@ -20,6 +20,8 @@ pub struct Provider {
     pub scopes: Vec<String>,
     pub name_claim: String,
     pub groups_claim: String,
+    /// The separator of a groups claim that is one string; null if the string is one group.
+    pub groups_separator: Option<String>,
     /// Maps the provider's group names or IDs to registry groups.
     pub groups: BTreeMap<String, Vec<String>>,
     /// Claims or LDAP attributes that a user must have to sign in. `*` in a value matches any text.
@@ -85,6 +87,9 @@ pub struct ProviderRequest {
     pub scopes: Option<Vec<String>>,
     pub name_claim: Option<String>,
     pub groups_claim: Option<String>,
+    /// The separator of a groups claim that is one string. If empty, the string is one group.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub groups_separator: Option<String>,
     pub groups: Option<BTreeMap<String, Vec<String>>>,
     pub claims: Option<BTreeMap<String, String>>,
     pub stay_seconds: Option<u64>,

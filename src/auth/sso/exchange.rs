@@ -2,13 +2,13 @@
 //! (RFC 6749, 4.1.4), and creating or updating the user's account.
 
 use std::collections::BTreeSet;
-use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::Duration;
 
 use serde::Deserialize;
 
 use crate::auth::error::Denied;
+use crate::auth::forwarded::Sender;
 use crate::auth::issued_token::verify;
 use crate::auth::issuers::{Issuer, IssuerResponse};
 use crate::auth::sso::client::{Client, OAuthError};
@@ -17,9 +17,10 @@ use crate::auth::sso::ldap::Directory;
 use crate::auth::sso::user_profile::UserProfile;
 use crate::auth::state::Login;
 use crate::consensus::WriteError;
-use crate::model::access::{Principal, Provider};
+use crate::model::access::{AccountName, Principal, Provider};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
+use crate::state::View;
 use crate::state::query::accounts::Account;
 use crate::util::budget::Budget;
 
@@ -55,10 +56,10 @@ impl Login {
     /// delay, because there is no password to guess and colleagues often share an address.
     pub(super) async fn throttled<T>(
         &self,
-        client: Option<IpAddr>,
+        client: Sender,
         work: impl Future<Output = Result<T, SignInError>>,
     ) -> Result<T, SignInError> {
-        let permit = self.inner.throttle.wait(THROTTLE_KEY, client).await;
+        let permit = self.inner.throttle.wait(THROTTLE_KEY, client.ip).await;
         let _permit = permit.ok_or(Denied::Busy)?;
         work.await
     }
@@ -124,7 +125,7 @@ impl Login {
         client: &Client<'_>,
         response: &IssuerResponse,
         nonce: Option<&str>,
-        address: Option<IpAddr>,
+        address: Sender,
     ) -> Result<Principal, SignInError> {
         let (provider, issuer) = (client.provider, client.issuer);
         let refused = |reason: &str| {
@@ -164,12 +165,50 @@ impl Login {
             return Err(refused("the ID token was issued for a different sign-in"));
         }
         let access_token = tokens.access_token.unwrap_or_default().into();
+        let groups = |claim: &serde_json::Value| self.read_groups(provider, claim);
         let profile =
-            UserProfile::from_claims(provider, (issuers, issuer), claims, &access_token).await?;
+            UserProfile::from_claims(provider, (issuers, issuer), claims, &access_token, groups)
+                .await?;
         if !self.may_sign_in(provider, &profile, address)? {
             return Err(Denied::Wrong.into());
         }
+        self.refuse_link_by_name(provider, &profile).await?;
         self.record_sign_in(provider, profile, None).await
+    }
+
+    /// Fails if a first sign-in would get an account through a link without a subject. Such a link
+    /// is valid only for LDAP, because users of OpenID Connect can often choose their name.
+    async fn refuse_link_by_name(
+        &self,
+        provider: &Provider,
+        profile: &UserProfile,
+    ) -> Result<(), SignInError> {
+        let (issuer, subject) = (&provider.settings.issuer, &profile.subject);
+        let Ok(name) = profile.name.parse::<AccountName>() else {
+            return Ok(());
+        };
+        if self.view().account_of_identity(issuer, subject)?.is_some() {
+            return Ok(());
+        }
+        let is_linked_by_name = |view: &View| {
+            let identity = view
+                .account(&name)?
+                .and_then(|account| account.record.identity);
+            Ok(identity.is_some_and(|identity| identity.subject.is_empty())
+                && view.account_of_identity(issuer, subject)?.is_none())
+        };
+        // A first sign-in needs a quorum anyway.
+        let metadata = &self.inner.metadata;
+        if Box::pin(metadata.confirm(Budget::default(), is_linked_by_name)).await? {
+            return Err(SignInError::Taken(format!(
+                "the name \"{name}\" belongs to an account whose link has no subject; if that \
+                 account is yours, ask an admin to link it: roadstead user link {name} {} \
+                 --subject '{}'",
+                provider.name,
+                subject.replace('\'', r"'\''")
+            )));
+        }
+        Ok(())
     }
 
     /// Checks the network rules of the provider, and of the account that a sign-in would update or link.
@@ -177,7 +216,7 @@ impl Login {
         &self,
         provider: &Provider,
         profile: &UserProfile,
-        client: Option<IpAddr>,
+        client: Sender,
     ) -> std::io::Result<bool> {
         let view = self.view();
         let account = view.account_of_identity(&provider.settings.issuer, &profile.subject)?;

@@ -9,6 +9,7 @@ mod client;
 mod device;
 mod error;
 mod exchange;
+mod group_claim;
 mod ldap;
 mod ldap_entry;
 mod ldap_password;

@@ -11,7 +11,7 @@ use crate::auth::claims::{
 };
 use crate::auth::issuers::{Issuer, Issuers};
 use crate::auth::sso::error::SignInError;
-use crate::model::access::{Provider, canonical_dn};
+use crate::model::access::Provider;
 
 /// The default endpoint for groups that do not fit in a token. Microsoft Entra ID's tokens refer to
 /// a retired API; this one replaces it and accepts the access token from the sign-in.
@@ -39,23 +39,6 @@ fn is_email(claim: &str) -> bool {
     ["email", "/email"].contains(&claim)
 }
 
-/// Reads a groups claim: a list, a single value, or a string with a JSON or comma-separated list.
-fn parse_groups(found: &Value) -> Vec<String> {
-    let Value::String(text) = found else {
-        return values(found);
-    };
-    match serde_json::from_str(text) {
-        Ok(list @ Value::Array(_)) => values(&list),
-        // The commas in a DN do not separate groups.
-        _ if canonical_dn(text).is_some() => vec![text.clone()],
-        _ => {
-            let groups = text.split(',').map(str::trim);
-            let groups = groups.filter(|group| !group.is_empty());
-            groups.map(str::to_owned).collect()
-        }
-    }
-}
-
 /// Returns whether the token reports that it omits groups because there are too many.
 fn has_omitted_groups(claims: &Value) -> bool {
     claims.pointer("/_claim_names/groups").is_some() || claims["hasgroups"] == true
@@ -69,6 +52,7 @@ impl UserProfile {
         (issuers, issuer): (&Issuers, &Issuer),
         mut claims: Value,
         access_token: &SecretString,
+        parse_groups: impl Fn(&Value) -> Vec<String> + Copy,
     ) -> Result<UserProfile, SignInError> {
         let settings = &provider.settings;
         let mut groups = claim(&claims, &settings.groups_claim).map(parse_groups);
@@ -161,27 +145,5 @@ impl UserProfile {
             email: text(&claims, "email"),
             groups,
         })
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn parses_every_groups_claim_format() {
-        for (input, expected) in [
-            (json!(["a", "b c"]), vec!["a", "b c"]),
-            (json!("[\"a\", \"b\"]"), vec!["a", "b"]),
-            (json!("a, b"), vec!["a", "b"]),
-            (json!("a"), vec!["a"]),
-            (json!(""), vec![]),
-            (json!({"a": 1}), vec![]),
-            (json!([1, "a"]), vec!["1", "a"]),
-            (json!(7), vec!["7"]),
-            (json!("CN=a,OU=b"), vec!["CN=a,OU=b"]),
-        ] {
-            assert_eq!(parse_groups(&input), expected, "{input}");
-        }
     }
 }

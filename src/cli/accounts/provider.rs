@@ -102,6 +102,9 @@ pub struct ProviderArgs {
     /// Read the user's groups from this claim [default: groups]
     #[arg(long, value_name = "CLAIM")]
     groups_claim: Option<String>,
+    /// Split a groups claim that is one string at this text ('' to stop) [default: the string is one group]
+    #[arg(long, value_name = "TEXT")]
+    groups_separator: Option<String>,
     /// Request these scopes (comma-separated) in addition to openid [default: profile,email]
     #[arg(long, value_delimiter = ',', value_name = "SCOPE")]
     scopes: Option<Vec<String>>,
@@ -213,6 +216,7 @@ impl ProviderArgs {
             scopes: self.scopes,
             name_claim: self.name_claim,
             groups_claim: self.groups_claim,
+            groups_separator: self.groups_separator,
             groups,
             claims,
             stay_seconds: self.stay.map(|stay| stay.as_secs()),

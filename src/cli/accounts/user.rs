@@ -91,8 +91,8 @@ pub enum Command {
     },
     /// Link a user to an identity provider
     ///
-    /// The linked person gets the account and all of its permissions. Without `--subject`, that is the next
-    /// person who signs in through the provider with this user name.
+    /// The linked person gets the account and all of its permissions. OpenID Connect requires `--subject`.
+    /// Without it, the LDAP user with this name is linked.
     #[command(after_help = "Examples:\n  roadstead user link ann corp --subject 248289761001")]
     Link {
         /// User name
@@ -166,8 +166,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             let message = match &subject {
                 Some(subject) => format!("{name} was linked to subject {subject} of {provider}."),
                 None => format!(
-                    "The next person who signs in through {provider} as {name} gets this account. \
-                     If users can choose their name there, link with `--subject` instead."
+                    "The LDAP user {name} of {provider} gets this account at the next login."
                 ),
             };
             let path = format!("{}/provider", account_path(&name)?);

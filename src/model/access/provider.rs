@@ -153,6 +153,7 @@ impl Provider {
             &record.client_id,
             &record.name_claim,
             &record.groups_claim,
+            &record.groups_separator,
             &record.title,
             &record.cli_client_id,
         ];

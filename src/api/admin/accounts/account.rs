@@ -468,12 +468,25 @@ async fn rotate(
 }
 
 async fn link(
+    State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
     Body(request): Body<ProviderOfAccount>,
 ) -> ApiResult<Changed> {
     if request.subject.as_deref() == Some("") {
         return Err(invalid("the subject must not be empty"));
+    }
+    // Users of OpenID Connect can often choose their name, so a name identifies nobody.
+    if request.subject.is_none()
+        && caller.is_global_admin()
+        && let Some(provider) = api.metadata.view().provider(&request.provider)?
+        && provider.settings.ldap.is_none()
+    {
+        return Err(ApiError::invalid(
+            "a link to an OpenID Connect provider requires the user's subject",
+            "add `--subject` with the user's `sub` claim; after the user has tried to sign in, \
+             `roadstead audit --outcome denied` shows the complete command",
+        ));
     }
     let subject = request.subject.unwrap_or_default();
     change_link(&caller, name, request.provider, subject).await

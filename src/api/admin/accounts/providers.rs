@@ -105,6 +105,7 @@ fn describe_provider(provider: Provider, user_counts: &BTreeMap<String, usize>) 
         scopes: settings.scopes,
         name_claim: settings.name_claim,
         groups_claim: settings.groups_claim,
+        groups_separator: Some(settings.groups_separator).filter(|text| !text.is_empty()),
         groups,
         claims: settings.claims.into_iter().collect(),
         stay_seconds: settings.stay_ms / 1000,
@@ -167,6 +168,9 @@ fn audit_detail(settings: &pb::ProviderRecord) -> String {
             settings.issuer, settings.client_id
         ),
     }];
+    if !settings.groups_separator.is_empty() {
+        parts.push(format!("groups separator {:?}", settings.groups_separator));
+    }
     for group in &settings.groups {
         parts.push(format!("group {}={}", group.theirs, group.ours));
     }
@@ -213,7 +217,7 @@ fn apply_request(edit: &mut Edit<ProviderSpec>, request: ProviderRequest) {
     }
     update_fields!(spec, request: title, issuer, client_id, cli_client_id, name_claim);
     update_fields!(spec, request: groups_claim, ca, groups_url, scopes, claims);
-    update_fields!(spec, request: groups);
+    update_fields!(spec, request: groups, groups_separator);
     update_field(
         &mut spec.stay,
         request

@@ -111,6 +111,7 @@ impl Kind for ProviderSpec {
             scopes: Some(record.scopes),
             name_claim: Some(record.name_claim),
             groups_claim: Some(record.groups_claim),
+            groups_separator: record.groups_separator,
             groups,
             groups_url: record.groups_url,
             claims: record.claims,
@@ -180,6 +181,7 @@ impl Kind for ProviderSpec {
             scopes: self.scopes.clone().unwrap_or(defaults.scopes),
             name_claim: self.name_claim.clone().unwrap_or(defaults.name_claim),
             groups_claim: self.groups_claim.clone().unwrap_or(defaults.groups_claim),
+            groups_separator: self.groups_separator.clone(),
             groups,
             claims: self.claims.clone(),
             stay_ms: match self.stay.as_deref() {
