@@ -4,6 +4,7 @@
 
 pub(crate) mod admin;
 pub(crate) mod console;
+pub(crate) mod cross_site;
 pub mod distribution;
 pub(crate) mod migration;
 pub(crate) mod ops;

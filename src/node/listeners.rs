@@ -10,7 +10,8 @@ use tokio::net::{TcpListener, TcpStream};
 use tower::Service;
 
 use crate::api::admin::Api;
-use crate::api::{admin, console, migration, peer};
+use crate::api::cross_site::CrossSiteGuard;
+use crate::api::{admin, console, cross_site, migration, peer};
 use crate::cluster::introductions;
 use crate::consensus::Metadata;
 use crate::net::certs::{ClientHello, ListenerTls, PeerTls, Wire, rejection_reason};
@@ -49,6 +50,12 @@ pub fn serve_registry(
     let isolation = api.peers.isolation().clone();
     let metadata = api.metadata.clone();
     let proxies = api.login.proxies().clone();
+    let guard = CrossSiteGuard {
+        metadata: metadata.clone(),
+        proxies: proxies.clone(),
+        has_accounts: api.login.has_accounts(),
+        is_loopback: config.registry_listen.ip().is_loopback(),
+    };
     let trusted = proxies.trusted.clone();
     let frontend = Frontend {
         idle_timeout: config.idle_timeout,
@@ -63,12 +70,15 @@ pub fn serve_registry(
             let path = path.to_owned();
             any(async move || migration::rejection(&path, &reason)).call(request)
         }
+        path if let Some(refusal) = guard.refusal(&request) => {
+            let path = path.to_owned();
+            any(async move || cross_site::rejection(&path, refusal)).call(request)
+        }
         // Nearly all requests match here, so they bypass the general router.
         path if path.starts_with("/v2/") => registry.clone().call(request),
         _ => all_routes.clone().call(request),
     });
     let limits = Limits::registry(config.connections_per_address);
-    warn_if_unencrypted(config);
     Server::http_behind("registry", listener, (limits, frontend), tls, routes)
         .map_err(NodeError::Serve)
 }
@@ -133,23 +143,6 @@ impl PeerService {
                 }
             },
         }
-    }
-}
-
-/// Warns if the registry is exposed without TLS. This is not an error, because a proxy may
-/// terminate TLS.
-fn warn_if_unencrypted(config: &Config) {
-    let address = config.registry_listen;
-    let is_behind_tls = config
-        .external_urls
-        .iter()
-        .any(|url| url.starts_with("https:"));
-    if !address.ip().is_loopback() && config.registry_tls.is_none() && !is_behind_tls {
-        tracing::warn!(
-            %address,
-            "the registry serves plain HTTP on an address that other machines can reach; set \
-             registry.cert and registry.key, or put it behind a TLS proxy"
-        );
     }
 }
 

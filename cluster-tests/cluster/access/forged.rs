@@ -378,9 +378,52 @@ async fn cve_2026_27771_anonymous_sees_only_public_repositories() {
     }
 }
 
-/// `X-Forwarded-*` headers apply only when they come from a trusted proxy.
 #[tokio::test(flavor = "multi_thread")]
-async fn ignores_forwarded_headers_from_untrusted_clients() {
+async fn other_sites_cannot_use_a_registry_without_authentication() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(0);
+    let (upload, foreign) = ("/v2/acme/app/blobs/uploads/", "http://site.example");
+    let own = format!("http://{}", cluster.registry(0));
+    push_small_image(&cluster, "acme/app").await;
+    for (method, path, name, value, expected) in [
+        (
+            Method::POST,
+            "/api/v1/configuration",
+            "origin",
+            foreign,
+            403,
+        ),
+        (Method::POST, upload, "sec-fetch-site", "same-site", 403),
+        (
+            Method::DELETE,
+            "/v2/acme/app/manifests/v1",
+            "origin",
+            foreign,
+            403,
+        ),
+        (Method::POST, upload, "origin", &own, 202),
+        (Method::GET, "/", "sec-fetch-site", "cross-site", 200),
+        (Method::GET, "/v2/_catalog", "host", "site.example", 403),
+        (Method::GET, "/v2/_catalog", "host", "localhost", 200),
+    ] {
+        let request = client.request(method, path).header(name, value);
+        let request = request.header("user-agent", "Mozilla/5.0");
+        let response = request.header("content-type", "text/plain").send().await;
+        assert_eq!(
+            response.unwrap().status(),
+            expected,
+            "{path} with {name}: {value}"
+        );
+    }
+    assert_eq!(
+        client.manifest("acme/app", "v1").await.unwrap().status(),
+        200
+    );
+}
+
+/// Only a trusted proxy can set the host, but anyone can ask for HTTPS.
+#[tokio::test(flavor = "multi_thread")]
+async fn believes_only_https_from_untrusted_clients() {
     let cluster = Cluster::start_with_accounts(1, &[]).await;
     let anonymous = cluster.client(0).anonymous();
     let request = anonymous
@@ -391,7 +434,7 @@ async fn ignores_forwarded_headers_from_untrusted_clients() {
     let response = request.send().await.unwrap();
     let challenge = response.headers()["www-authenticate"].to_str().unwrap();
     assert!(
-        challenge.contains("realm=\"http://127.0.0.1:"),
+        challenge.contains("realm=\"https://127.0.0.1:"),
         "{challenge}"
     );
     let proxied = [
