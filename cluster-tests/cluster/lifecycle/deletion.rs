@@ -64,6 +64,67 @@ async fn delete_previews_and_removes_unreferenced_manifests() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_purged_build_leaves_nothing_and_a_shared_platform_stays() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(0);
+    let platform = Image::small("platform");
+    assert_eq!(client.push("app", "amd64", &platform).await.unwrap(), 201);
+    let [leaked, clean] = ["leaked", "clean"].map(|salt| platform.referrer(salt));
+    for (tag, attestation) in [("v1", &leaked), ("v2", &clean)] {
+        let index = Image::index(&[("amd64", &platform), ("unknown", attestation)]);
+        for (reference, image) in [
+            (attestation.digest.to_string(), attestation),
+            (tag.to_owned(), &index),
+        ] {
+            assert_eq!(client.push("app", &reference, image).await.unwrap(), 201);
+        }
+    }
+    let path = format!("/v2/app/manifests/{}", platform.digest);
+    let refused = client.request(Method::DELETE, &path).send().await.unwrap();
+    assert_eq!(refused.status(), 403);
+    assert!(refused.text().await.unwrap().contains("is part of app:v"));
+
+    // A hold on the platform keeps the attestation, but an export leaves it out.
+    let run = |args: &[&str]| run_json(&cluster, 0, args);
+    run(&["hold", "set", "app:amd64", "--until", "2999-01-01"]);
+    let deleted = run(&["image", "delete", "app:v1", "--yes"]);
+    assert_eq!(deleted["manifests"].as_array().unwrap().len(), 1);
+    let layout = cluster.dir().join("exported");
+    let exported = roadstead(
+        &cluster,
+        0,
+        &["export", layout.to_str().unwrap(), "--only", "app:v2"],
+    );
+    assert!(exported.status.success(), "{}", output_text(&exported));
+    let is_exported = |image: &Image| {
+        layout
+            .join("blobs/sha256")
+            .join(image.digest.hex())
+            .exists()
+    };
+    assert!(is_exported(&clean) && !is_exported(&leaked));
+    run(&["undelete", "app:v1"]);
+    run(&["hold", "end", "app:amd64"]);
+
+    let deleted = run(&["image", "delete", "app:v1", "--yes"]);
+    assert!(
+        deleted["manifests"]
+            .to_string()
+            .contains(&leaked.digest.to_string())
+    );
+    run(&["recycle-bin", "empty", "app", "--yes"]);
+    let path = format!("/v2/app/referrers/{}", platform.digest);
+    let referrers = client.json(&path).await.unwrap();
+    assert_eq!(referrers["manifests"].as_array().unwrap().len(), 1);
+    for (digest, _) in &leaked.blobs {
+        assert_eq!(client.blob("app", digest).await.unwrap().status(), 404);
+    }
+    client.pull("app", "amd64", &platform).await.unwrap();
+    assert_eq!(client.push("app", "again", &leaked).await.unwrap(), 201);
+    client.pull("app", "again", &leaked).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn undo_and_rollback_affect_only_their_target() {
     let cluster = Cluster::start(1).await;
     let client = cluster.client(0);

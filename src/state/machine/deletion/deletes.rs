@@ -5,6 +5,8 @@
 //! legal hold, pinned in the cache, immutable or still needed. A blob *link* permits one repository
 //! to read one blob.
 
+use std::io;
+
 use crate::model::oci::{Digest, RepositoryName, Tag};
 use crate::model::proto::state::v1 as pb;
 use crate::model::webhook::Kind;
@@ -12,6 +14,7 @@ use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::deletion::guard::{Cause, Deletion};
 use crate::state::machine::deletion::removal::Request;
+use crate::state::machine::images::links::blobs;
 use crate::state::machine::images::tags::is_precondition_met;
 use crate::state::machine::refusal;
 use crate::state::machine::version;
@@ -76,8 +79,17 @@ impl Apply<'_> {
             at_ms: delete.at_ms,
             history_action: "",
         };
+        let attestations = self.attestations_to_delete(name, &digest)?;
         self.atomically(|apply| {
-            apply.delete_or_refuse(&repository, Deletion::Manifest(&digest), request)
+            apply.delete_or_refuse(&repository, Deletion::Manifest(&digest), request)?;
+            let cause = Cause::Policy;
+            for attestation in attestations.iter().map(Deletion::Manifest) {
+                if apply.protection(&repository, attestation, cause)?.is_none() {
+                    let request = Request { cause, ..request };
+                    apply.delete_or_refuse(&repository, attestation, request)?;
+                }
+            }
+            Ok(DONE)
         })
     }
 
@@ -171,8 +183,30 @@ impl Apply<'_> {
         if self.link_count(repository.as_str(), &digest)? > 0 {
             return Err(refusal::blob_in_use(&digest).into());
         }
-        let key = keys::unlinked(repository.as_str(), &digest);
-        self.tx.put(key, self.index.to_be_bytes().to_vec());
+        self.invalidate_local_links(repository.as_str(), &digest);
         Ok(DONE)
+    }
+
+    /// Ends access to the blobs of a permanently deleted manifest, except for those that another
+    /// manifest of the repository links. A local link would keep them readable after their upload.
+    pub(super) fn end_blob_access(
+        &mut self,
+        repository: &str,
+        manifest: &pb::ManifestRecord,
+    ) -> io::Result<()> {
+        if !self.supports(version::VERSION_WITH_SAFE_DEFAULTS)? {
+            return Ok(());
+        }
+        for blob in blobs(manifest) {
+            if self.link_count(repository, &blob)? == 0 {
+                self.invalidate_local_links(repository, &blob);
+            }
+        }
+        Ok(())
+    }
+
+    fn invalidate_local_links(&mut self, repository: &str, blob: &Digest) {
+        let key = keys::unlinked(repository, blob);
+        self.tx.put(key, self.index.to_be_bytes().to_vec());
     }
 }

@@ -4,6 +4,7 @@
 //! pins, immutability and references from other manifests. Every step passes the guard before the
 //! first one is proposed, so a refusal changes nothing.
 
+use std::collections::BTreeSet;
 use std::io;
 
 use crate::model::oci::{Digest, RepositoryName, Tag};
@@ -146,8 +147,18 @@ impl Planner<'_, '_> {
                     self.clean_up(vec![digest.clone()], Cause::Policy)?;
                 }
                 // The remaining manifests are protected, or attached to each other in a cycle.
-                for digest in manifests {
-                    self.delete_scope(&Scope::Manifest(digest))?;
+                let mut pending = Vec::from_iter(manifests.into_iter().rev());
+                let mut postponed = BTreeSet::new();
+                while let Some(digest) = pending.pop() {
+                    let prefix = keys::indexes(name, &digest);
+                    let indexes = self.state.digests_under(&prefix, usize::MAX)?;
+                    // The guard protects a manifest until its indexes are deleted.
+                    if !indexes.is_empty() && postponed.insert(digest.clone()) {
+                        pending.push(digest);
+                        pending.extend(indexes);
+                    } else {
+                        self.delete_scope(&Scope::Manifest(digest))?;
+                    }
                 }
             }
         }

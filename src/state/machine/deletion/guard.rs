@@ -21,12 +21,15 @@ use crate::state::machine::context::{Abort, Apply};
 use crate::state::machine::images::provenance::Provenance;
 use crate::state::machine::images::tags::immutable_tag_refusal;
 use crate::state::machine::refusal::{self, Refusal};
-use crate::state::machine::version::{VERSION_WITH_DELETION_GUARD, VERSION_WITH_LASTING_REPORTS};
+use crate::state::machine::version::{
+    VERSION_WITH_DELETION_GUARD, VERSION_WITH_LASTING_REPORTS, VERSION_WITH_SAFE_DEFAULTS,
+};
 
 /// The maximum number of related manifests that a check reads. A manifest with more is not deleted.
 const MAX_ANCESTORS: usize = 2000;
 /// The label of a protection by a legal hold.
 const ON_HOLD: &str = "on hold";
+const PART_OF_INDEX: &str = "part of an index";
 
 /// The item to delete. Deleting a manifest also deletes its tags.
 #[derive(Clone, Copy, Debug)]
@@ -105,10 +108,16 @@ impl Apply<'_> {
             &|| self.check_immutability(repository, deletion, digest),
             &|| self.check_holds_and_pins(repository, deletion, digest),
             &|| match (cause, deletion) {
-                (Cause::User, Deletion::Tag(_)) | (Cause::RegistryApi, _) => Ok(None),
+                (Cause::User | Cause::RegistryApi, Deletion::Tag(_)) => Ok(None),
+                (Cause::User | Cause::RegistryApi, Deletion::Manifest(_))
+                    if self.supports(VERSION_WITH_SAFE_DEFAULTS)? =>
+                {
+                    self.check_parents(repository, digest)
+                }
                 (Cause::User, Deletion::Manifest(_)) => {
                     self.check_tagged_parents(repository, digest)
                 }
+                (Cause::RegistryApi, Deletion::Manifest(_)) => Ok(None),
                 _ => self.check_references(repository, deletion, digest),
             },
             &|| match cause {
@@ -244,6 +253,22 @@ impl Apply<'_> {
         self.check_holds_and_pins(repository, Deletion::Manifest(digest), digest)
     }
 
+    /// Nobody may delete a manifest that an index lists. An untagged index can be deployed by digest.
+    fn check_parents(&self, repository: &RepositoryName, digest: &Digest) -> Check {
+        if let Some(protection) = self.check_tagged_parents(repository, digest)? {
+            return Ok(Some(protection));
+        }
+        let name = repository.as_str();
+        for index in self.digests_under(&keys::indexes(name, digest), MAX_ANCESTORS)? {
+            // Any tag that is left is a referrers tag, whose index only lists artifacts.
+            if index != *digest && self.tags_of(name, &index, 1)?.is_empty() {
+                let refusal = refusal::listed_by_index(digest, name, index);
+                return Ok(Some(Protection::new(PART_OF_INDEX, refusal)));
+            }
+        }
+        Ok(None)
+    }
+
     /// A user may not delete a platform of a tagged index, because pulls of that tag would fail.
     fn check_tagged_parents(&self, repository: &RepositoryName, digest: &Digest) -> Check {
         let name = repository.as_str();
@@ -256,7 +281,7 @@ impl Apply<'_> {
             for tag in self.tags_of(name, index, 2)? {
                 if subject_of_tag(tag.as_str()).is_none_or(|subject| subject == *index) {
                     let refusal = refusal::part_of_index(digest, name, tag);
-                    return Ok(Some(Protection::new("part of an index", refusal)));
+                    return Ok(Some(Protection::new(PART_OF_INDEX, refusal)));
                 }
             }
         }

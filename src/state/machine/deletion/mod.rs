@@ -1,5 +1,6 @@
 //! Commands that delete, expire and restore images, and the rules that protect them.
 
+pub(super) mod attestations;
 pub(super) mod deletes;
 pub(crate) mod deletion_plan;
 pub(super) mod expired_tags;

@@ -85,10 +85,12 @@ impl Apply<'_> {
             actor: actor.to_owned(),
             bytes: manifest.blobs.iter().map(|blob| blob.size).sum(),
             // A referrer that is deleted while its subject exists is not restored with the subject.
+            // Neither is the attestation of a build, which is restored with its index.
             detached: self.supports(VERSION_WITH_MERGED_BIN_ENTRIES)?
                 && self
                     .subject(repo_manifest.repository, repo_manifest.digest)?
-                    .is_some(),
+                    .is_some()
+                || self.belongs_to_index(repo_manifest.repository, repo_manifest.digest)?,
         };
         let key = keys::binned(repo_manifest.repository, repo_manifest.digest);
         self.tx.put_message(key, &record);
@@ -338,8 +340,12 @@ impl Apply<'_> {
                 && !reported.contains_key(digest)
                 && self.purge_protection(&repository, digest)?.is_none()
             {
-                let repository = repository.as_str();
+                let (repository, manifest) = (repository.as_str(), self.manifest_record(digest)?);
                 self.purge_from_bin(&RepositoryManifest { repository, digest })?;
+                // An automatic purge must not fail a push that has found one of the blobs (I12).
+                if empty.days == 0 {
+                    self.end_blob_access(repository, &manifest)?;
+                }
             }
         }
         Ok(DONE)

@@ -111,13 +111,21 @@ impl Apply<'_> {
                 self.remove_tag(repository, tag.as_str(), &record)?;
             }
         }
-        if !self.is_internal(repository, digest)?
-            && !self.is_disposable(repo_manifest, request.cause)?
-        {
+        let is_recyclable = !self.is_internal(repository, digest)?
+            && !self.is_disposable(repo_manifest, request.cause)?;
+        if is_recyclable {
             self.move_to_recycle_bin(repo_manifest, request.actor)?;
         }
+        self.release_attestations(repository, digest)?;
         let mut released = self.children(digest)?;
         let record = self.unlink_manifest(repo_manifest)?;
+        // Without a recycle bin, a user's deletion is also the purge.
+        if is_recyclable
+            && self.is_manual_deletion
+            && !self.tx.has(&keys::binned(repository, digest))?
+        {
+            self.end_blob_access(repository, &record)?;
+        }
         self.remove_parent_records(repo_manifest, &record);
         if let Ok(subject) = record.subject.parse::<Digest>() {
             self.tx.delete(keys::referrer(repository, &subject, digest));

@@ -4,7 +4,8 @@
 //! conditions again.
 //!
 //! Invariants:
-//! - A manifest is retained if it has a tag, a parent index, or a `subject` in the repository.
+//! - A manifest is retained if it has a tag, a parent index, or a `subject` in the repository. A
+//!   build attestation expires with its last index, whatever its subject.
 //! - The period restarts if the manifest is pushed again, referenced or reported as in use in the meantime.
 //! - A tag that is attached to an expired image passes the guard like any automatic deletion.
 
@@ -92,7 +93,10 @@ impl Apply<'_> {
             } else if since_ms == 0 {
                 self.set_untagged_since(&repo_manifest, now_ms)?;
             } else if since_ms == untagged.since_ms && blobs < MAX_BLOBS_PER_ENTRY {
-                let count = self.manifest_record(&digest)?.blobs.len();
+                let mut count = self.manifest_record(&digest)?.blobs.len();
+                for attestation in self.attestations_to_delete(repository.as_str(), &digest)? {
+                    count += self.manifest_record(&attestation)?.blobs.len().max(1);
+                }
                 if self
                     .expire_image(&repository, &digest, tags_at_ms)?
                     .is_some()
@@ -104,9 +108,26 @@ impl Apply<'_> {
         Ok(DONE)
     }
 
-    /// Deletes an untagged manifest. Returns the attached tags that were deleted with it, or `None`
-    /// if the manifest is protected.
+    /// Deletes an untagged manifest with its build attestations. Returns the attached tags that were
+    /// deleted with them, or `None` if the manifest is protected.
     pub(crate) fn expire_image(
+        &mut self,
+        repository: &RepositoryName,
+        digest: &Digest,
+        tags_at_ms: Option<u64>,
+    ) -> io::Result<Option<Vec<Tag>>> {
+        let attestations = self.attestations_to_delete(repository.as_str(), digest)?;
+        let Some(mut tags) = self.expire_with_tags(repository, digest, tags_at_ms)? else {
+            return Ok(None);
+        };
+        for attestation in &attestations {
+            let deleted = self.expire_with_tags(repository, attestation, tags_at_ms)?;
+            tags.extend(deleted.unwrap_or_default());
+        }
+        Ok(Some(tags))
+    }
+
+    fn expire_with_tags(
         &mut self,
         repository: &RepositoryName,
         digest: &Digest,

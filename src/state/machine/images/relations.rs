@@ -118,14 +118,14 @@ impl Apply<'_> {
         Ok(dependents)
     }
 
-    /// Returns whether the manifest has a tag, a parent index, or a subject in the repository.
+    /// Returns whether the manifest has a tag, a parent index, or a subject that retains it.
     pub fn is_needed(&self, repository: &str, digest: &Digest) -> io::Result<bool> {
         let has_any =
             |prefix: &[u8]| Ok::<_, io::Error>(!self.tx.page(prefix, prefix, 1)?.is_empty());
         Ok(has_any(&keys::tags_of(repository, digest))?
             || has_any(&keys::indexes(repository, digest))?
                 && !Fault::DeletesPartsOfIndexes.is_injected()
-            || self.subject(repository, digest)?.is_some())
+            || self.is_retained_by_subject(repository, digest)?)
     }
 }
 

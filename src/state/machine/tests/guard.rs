@@ -299,7 +299,8 @@ fn an_undelete_reports_platforms_that_it_cannot_restore() {
 
 #[test]
 fn a_hold_protects_parts_that_are_in_the_recycle_bin() {
-    let mut replica = signed_image(COMMAND_VERSION, put);
+    // The last version at which a client can delete a platform of an index.
+    let mut replica = signed_image(18, put);
     replica.propose_ok(delete_manifest(APP, 100));
     replica.propose_ok(delete_manifest(APP, 103));
     let purge = |replica: &mut Replica, days| {

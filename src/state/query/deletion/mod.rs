@@ -1,5 +1,6 @@
 //! Queries for deletions, retention and restores, and for the rules that protect images.
 
+pub(crate) mod attestations;
 pub(super) mod deletions;
 pub(super) mod gc;
 pub(super) mod history;

@@ -39,7 +39,10 @@ impl View {
         digest: &Digest,
     ) -> io::Result<Vec<Tag>> {
         self.dry_run(|apply| {
-            if apply.attached_tags(repository.as_str(), digest)?.is_empty() {
+            let name = repository.as_str();
+            if apply.attached_tags(name, digest)?.is_empty()
+                && apply.attestations_to_delete(name, digest)?.is_empty()
+            {
                 return Ok(Vec::new());
             }
             Ok(apply
@@ -48,7 +51,7 @@ impl View {
         })
     }
 
-    /// Returns the manifests that have no tag, no parent index and no existing subject, ordered by
+    /// Returns the manifests that have no tag, no parent index and no subject that retains them, ordered by
     /// digest. Scans the entire repository.
     pub fn untagged(&self, repository: &RepositoryName) -> io::Result<Vec<Untagged>> {
         let name = repository.as_str();
@@ -72,9 +75,9 @@ impl View {
                 }
                 Err(_) => false,
             };
-            if !has_live_subject {
-                let repo_manifest: pb::RepositoryManifestRecord =
-                    decode("repository manifest record", value)?;
+            let repo_manifest: pb::RepositoryManifestRecord =
+                decode("repository manifest record", value)?;
+            if !has_live_subject || repo_manifest.belongs_to_index {
                 found.push(Untagged {
                     digest,
                     since_ms: repo_manifest.untagged_since_ms,

@@ -40,7 +40,7 @@ impl View {
     /// Children precede their index, and a subject precedes its attachments.
     ///
     /// Omits the vulnerability reports of the registry's scanners, which only the registry
-    /// itself may attach.
+    /// itself may attach, and the attestations of other builds that share a platform.
     pub(crate) fn plan_copy(
         &self,
         source: &RepositoryName,
@@ -66,8 +66,21 @@ impl View {
             else {
                 continue;
             };
-            let mut attachments =
-                self.referrer_digests(source, &digest, None, MAX_COPIED_MANIFESTS)?;
+            let mut attachments = Vec::new();
+            for referrer in self.referrer_digests(source, &digest, None, MAX_COPIED_REFERENCES)? {
+                // An index brings its own attestations as children. A platform that is copied
+                // alone brings those of the builds that still exist.
+                let is_of_other_build = if digest == *image {
+                    self.is_leftover_attestation(source, &referrer)?
+                } else {
+                    self.is_build_attestation(source, &referrer)?
+                };
+                if is_of_other_build {
+                    references += 1;
+                } else {
+                    attachments.push(referrer);
+                }
+            }
             let attached = self.dry_run(|apply| apply.attached_tags(source.as_str(), &digest));
             for (tag, target) in attached? {
                 // A tag that names its own manifest is an ordinary tag.

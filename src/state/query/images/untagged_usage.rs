@@ -23,7 +23,13 @@ impl View {
         let mut found = HashSet::new();
         while let Some(digest) = roots.pop() {
             if found.insert(digest.clone()) && self.has_manifest(repository, &digest)? {
-                roots.extend(self.dependents(repository, &digest)?);
+                // The attestation of a build belongs to its index, and not to its subject.
+                for dependent in self.dependents(repository, &digest)? {
+                    if !self.is_build_attestation(repository, &dependent)? {
+                        roots.push(dependent);
+                    }
+                }
+                roots.extend(self.children_of(&digest)?);
             }
         }
         Ok(found)
