@@ -163,6 +163,32 @@ async fn reads_by_an_export_rule_are_not_use() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn an_untagged_image_expires_only_after_its_pulls_end() {
+    let cluster = Cluster::start_with(1, &[("ROADSTEAD_TEST__DAY", "1000")]).await;
+    let client = cluster.client(0);
+    let [pulled, idle, current] = ["pulled", "idle", "current"].map(Image::small);
+    for image in [&pulled, &idle, &current] {
+        assert_eq!(client.push("app", "v1", image).await.unwrap(), 201);
+    }
+    let untagged = || async {
+        let listed = client.json("/api/v1/untagged/app").await?;
+        Some(listed["manifests"].as_array()?.len())
+    };
+    set(&cluster, 0, &["set", "app", "untagged=2d"]);
+    let (digest, timeout) = (pulled.digest.to_string(), Duration::from_secs(60));
+    eventually("the idle image expires", timeout, || async {
+        client.pull("app", &digest, &pulled).await.unwrap();
+        (untagged().await? < 2).then_some(())
+    })
+    .await;
+    client.pull("app", &digest, &pulled).await.unwrap();
+    eventually("the other image expires", timeout, || async {
+        (untagged().await? == 0).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn a_signature_tag_expires_and_returns_with_its_untagged_image() {
     let cluster = Cluster::start_with(1, &[("ROADSTEAD_TEST__DAY", "1000")]).await;
     let (client, old) = (cluster.client(0), Image::small("old"));

@@ -18,10 +18,11 @@ use crate::api::types::{
 };
 use crate::jobs::retention::plan::{MAX_PLAN_TAGS, Plan, PlannedTag, Planner, due_tags};
 use crate::jobs::retention::tags::{RunError, delete_tags};
+use crate::jobs::retention::untagged_period::Clock;
 use crate::jobs::retention::{traffic, untagged};
 use crate::model::access::Effect;
 use crate::model::oci::{Digest, RepositoryName, Tag};
-use crate::model::policy::{Prefix, RetentionDecision, is_under};
+use crate::model::policy::{Prefix, PullCoverage, RetentionDecision, is_under};
 use crate::model::proto::state::v1 as pb;
 use crate::util::audit::Outcome;
 
@@ -127,15 +128,20 @@ async fn check_run(
         let message = "the retention rules changed after the plan was made";
         return Err(ApiError::conflict(message, "review the plan again"));
     }
-    if tags.iter().any(|tag| keep.depends_on_pulls(tag))
-        && api.metadata.collect_pulls().await.is_none()
-    {
-        return Err(ApiError::service_unavailable(
-            "cannot confirm that these tags are unused, because a node has not reported its pulls",
-            "try again when `roadstead status` shows every region as reachable",
-        ));
+    if tags.iter().any(|tag| keep.depends_on_pulls(tag)) {
+        collect_pulls(api).await?;
     }
     Ok(())
+}
+
+/// Makes every node report its pulls, and fails if one does not.
+async fn collect_pulls(api: &Api) -> Result<PullCoverage, ApiError> {
+    api.metadata.collect_pulls().await.ok_or_else(|| {
+        ApiError::service_unavailable(
+            "cannot confirm that these images are unused, because a node has not reported its pulls",
+            "try again when `roadstead status` shows every region as reachable",
+        )
+    })
 }
 
 async fn plan(State(api): State<Api>, caller: Caller, path: PathParam) -> ApiResult<RetentionPlan> {
@@ -170,7 +176,7 @@ async fn plan(State(api): State<Api>, caller: Caller, path: PathParam) -> ApiRes
         let is_much = traffic::needs_confirmation(view, &plans, now_ms)?;
         let (mut repositories, mut untagged) = (Vec::new(), Vec::new());
         for plan in plans {
-            let mut images = untagged::plan(view, &plan.repository, day_ms)?;
+            let mut images = untagged::plan(view, &plan.repository, Clock { now_ms, day_ms })?;
             images.truncate(MAX_PLAN_IMAGES - untagged.len());
             let mut deadlines = HashMap::new();
             for (image, left_ms) in images {
@@ -237,9 +243,13 @@ async fn run_untagged(
         .policy(&(&repository).into())?
         .untagged_days
         .value;
-    let (target, day_ms) = (repository.clone(), api.metadata.tuning().day_ms);
+    let target = repository.clone();
+    let clock = Clock {
+        now_ms: collect_pulls(&api).await?.until_ms,
+        day_ms: api.metadata.tuning().day_ms,
+    };
     let mut planned = api
-        .walk(move |view| untagged::plan(view, &target, day_ms))
+        .walk(move |view| untagged::plan(view, &target, clock))
         .await?;
     planned.retain(|(image, left_ms)| *left_ms == Some(0) && digests.contains(&image.digest));
     let (due, actor) = (

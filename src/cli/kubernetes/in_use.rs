@@ -368,7 +368,7 @@ fn render_reports(all: &Reports) -> String {
         reports => render_table(reports) + &paths::render(reports) + &coverage::render(reports),
     };
     if all.reports.iter().any(|report| report.overdue) {
-        text += "\nwarning: an overdue report still protects its images, but not those deployed since; check the cluster's reporter\n";
+        text += "\nwarning: an overdue report still protects its images, and suspends the automatic deletion of newer ones; check the cluster's reporter\n";
     }
     if all.reports.iter().any(|report| report.denied > Some(0)) {
         text += "\nwarning: a reporter lacks the pull or report permission for some images, so new ones there are not protected\n";

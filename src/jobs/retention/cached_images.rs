@@ -6,6 +6,7 @@
 //! pulled first, and never deletes a pushed image.
 
 use std::collections::HashMap;
+use std::collections::hash_map::Entry;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,8 +19,8 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::UpstreamRecord;
 use crate::model::units::approximate_duration;
 use crate::model::upstream::Upstream;
-use crate::state::Scope;
 use crate::state::query::CachedImage;
+use crate::state::{Scope, View};
 use crate::util::audit::{Audit, Event, Outcome};
 use crate::util::tasks::Tasks;
 
@@ -80,9 +81,9 @@ impl CacheEviction {
         } else {
             None
         };
-        let view = metadata.view();
+        let (view, now_ms) = (metadata.view(), metadata.wall_ms());
         let images = tasks
-            .spawn_blocking(move || view.evictable_images(&upstream))
+            .spawn_blocking(move || candidates(&view, &upstream, now_ms))
             .await;
         let evictions = select_evictions(images.map_err(io::Error::other)??, &limits, coverage);
         for image in evictions.into_iter().take(MAX_EVICTIONS_PER_RUN) {
@@ -96,6 +97,26 @@ impl CacheEviction {
         }
         Ok(())
     }
+}
+
+/// Returns the upstream's unprotected images, except for those that were cached or pulled after an
+/// overdue report of images in use.
+pub(super) fn candidates(
+    view: &View,
+    upstream: &Upstream,
+    now_ms: u64,
+) -> io::Result<Vec<CachedImage>> {
+    let mut images = view.evictable_images(upstream)?;
+    let mut unreported = HashMap::new();
+    for image in &images {
+        if let Entry::Vacant(entry) = unreported.entry(image.repository.clone()) {
+            entry.insert(view.unreported_since_ms(&image.repository, now_ms)?);
+        }
+    }
+    images.retain(|image| {
+        unreported[&image.repository].is_none_or(|since_ms| image.used_ms <= since_ms)
+    });
+    Ok(images)
 }
 
 /// Deletes one cached image and writes its audit events. A refusal is only logged.

@@ -17,3 +17,6 @@ mod safety_tests;
 pub mod tags;
 pub(crate) mod traffic;
 pub mod untagged;
+pub(crate) mod untagged_period;
+#[cfg(test)]
+mod untagged_tests;

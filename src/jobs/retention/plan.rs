@@ -217,7 +217,7 @@ impl<'a> Planner<'a> {
             };
             let is_artifact = artifacts.contains(&digest) || signed_image(&tag, &digest).is_some();
             let (class, tagged_at_ms) = rank(&record, is_artifact);
-            observed.push((record.index, pulled_at_ms));
+            observed.push((record.index, pulled_at_ms, record.moved_at_ms));
             tags.push(Candidate {
                 tag,
                 digest,
@@ -230,7 +230,9 @@ impl<'a> Planner<'a> {
         let mut decisions = keep.evaluate(&tags, self.now_ms, self.coverage);
         if !keep.is_all() {
             let deleted = self.deleted_images(repository, &tags)?;
-            for ((tag, (index, _)), decision) in tags.iter().zip(&observed).zip(&mut decisions) {
+            let unreported_since_ms = view.unreported_since_ms(repository, self.now_ms)?;
+            let rows = tags.iter().zip(&observed).zip(&mut decisions);
+            for ((tag, (index, _, moved_at_ms)), decision) in rows {
                 // A signature is retained while its image is in this repository, and deleted if the
                 // image was deleted after signing. Otherwise the retention rules decide.
                 if let Some(image) = signed_image(&tag.tag, &tag.digest) {
@@ -249,11 +251,16 @@ impl<'a> Planner<'a> {
                 {
                     *decision = RetentionDecision::Stays(protection.label().to_owned());
                 }
+                if *decision == RetentionDecision::Goes
+                    && unreported_since_ms.is_some_and(|since_ms| *moved_at_ms > since_ms)
+                {
+                    *decision = RetentionDecision::Stays("newer than an overdue report".to_owned());
+                }
             }
             keep.extend_to_images(&tags, &mut decisions);
         }
         let rows = tags.into_iter().zip(observed).zip(decisions);
-        let planned = rows.map(|((tag, (index, pulled_at_ms)), decision)| PlannedTag {
+        let planned = rows.map(|((tag, (index, pulled_at_ms, _)), decision)| PlannedTag {
             tag: tag.tag,
             digest: tag.digest,
             index,

@@ -100,7 +100,8 @@ impl RecycleBinExpiry {
         let (now_ms, day_ms) = (view.log_time_ms()?, self.metadata.tuning().day_ms);
         let is_expired =
             |image: &&Binned| days::remaining_ms(image.record.at_ms, days, now_ms, day_ms) == 0;
-        let expired: Vec<&Binned> = images.iter().filter(is_expired).collect();
+        let expired = images.iter().filter(is_expired).collect();
+        let expired = without_unreported(view, expired, self.metadata.wall_ms())?;
         // With 0, the purge would count as a user's and include reported images.
         purge_entries(&self.metadata, repository, &expired, days.max(1)).await
     }
@@ -128,6 +129,27 @@ impl RecycleBinExpiry {
             after = Some(repository);
         }
     }
+}
+
+/// Leaves out the entries of one repository that are newer than an overdue report of images in use.
+pub(super) fn without_unreported<'a>(
+    view: &View,
+    entries: Vec<&'a Binned>,
+    now_ms: u64,
+) -> io::Result<Vec<&'a Binned>> {
+    let Some(first) = entries.first() else {
+        return Ok(entries);
+    };
+    let Some(since_ms) = view.unreported_since_ms(&first.repository, now_ms)? else {
+        return Ok(entries);
+    };
+    let mut older = Vec::new();
+    for entry in entries {
+        if view.binned_push_time_ms(entry)? <= since_ms {
+            older.push(entry);
+        }
+    }
+    Ok(older)
 }
 
 /// Drops the history of the repository's deleted tags that can no longer be restored.

@@ -1,8 +1,8 @@
-//! The `untagged-expiry` job: deletes manifests that no tag or index has referenced for the period
-//! of the `untagged` policy.
+//! The `untagged-expiry` job: deletes manifests that no tag or index has referenced, and no client
+//! has pulled, for the period of the `untagged` policy.
 //!
-//! The period is measured in log time, the cluster's replicated clock, from when the job first
-//! finds the manifest. The state machine validates each deletion again when it applies the command.
+//! The job marks a manifest when it first finds it, which starts the period. It deletes nothing until
+//! every node has reported its pulls. The state machine checks the mark and the references again.
 
 use std::io;
 use std::sync::Arc;
@@ -10,16 +10,16 @@ use std::time::Duration;
 
 use crate::cluster::scheduler::{Failures, Job, JobError, Jobs, LONG_RUN_TIME, submit};
 use crate::consensus::Metadata;
-use crate::jobs::retention::days;
 use crate::jobs::retention::delay::RuleDelay;
 use crate::jobs::retention::protection_delay::ProtectionDelay;
+use crate::jobs::retention::untagged_period::{Clock, UntaggedPeriod};
 use crate::model::oci::{RepositoryName, Tag};
-use crate::model::policy::Prefix;
+use crate::model::policy::{Prefix, PullCoverage};
 use crate::model::proto::state::v1::command::Body;
+use crate::state::View;
 use crate::state::machine::MAX_UNTAGGED_PER_ENTRY;
 use crate::state::machine::extension::Extension;
 use crate::state::query::Untagged;
-use crate::state::{Cause, Deletion, View};
 use crate::util::audit::{Audit, Event, Outcome};
 use crate::util::clock::milliseconds;
 use crate::util::tasks::Tasks;
@@ -27,21 +27,6 @@ use crate::util::worklist::Worklist;
 
 /// The actor of these deletions in the audit log.
 const ACTOR: &str = "roadstead";
-
-/// Returns the log time until the manifest expires: 0 if it is due, or `None` if `days` is 0 and it
-/// never expires. A `since_ms` of 0 means that the period has not started yet.
-pub(crate) fn remaining_ms(
-    untagged: &Untagged,
-    days: u32,
-    now_ms: u64,
-    day_ms: u64,
-) -> Option<u64> {
-    let since_ms = match untagged.since_ms {
-        0 => now_ms,
-        since_ms => since_ms,
-    };
-    (days > 0).then(|| days::remaining_ms(since_ms, days, now_ms, day_ms))
-}
 
 /// Starts the `untagged-expiry` job.
 pub fn start(metadata: &Metadata, audit: &Audit, tasks: &Tasks) {
@@ -94,11 +79,13 @@ impl Job for UntaggedExpiry {
             Some(changed) => Vec::from_iter(changed),
             None => view.repositories_under(&Prefix::All)?,
         };
+        // The period for which every node has reported its pulls. Collected at most once per pass.
+        let mut coverage = None;
         for name in names {
             if view.collection_pause()?.is_some() {
                 return failures.into_result();
             }
-            let expired = self.expire(&view, &name).await;
+            let expired = self.expire(&view, &name, &mut coverage).await;
             failures.record(
                 &name,
                 expired.inspect_err(|_| self.repositories.revisit(name.clone())),
@@ -110,7 +97,13 @@ impl Job for UntaggedExpiry {
 }
 
 impl UntaggedExpiry {
-    async fn expire(&self, view: &View, repository: &RepositoryName) -> io::Result<()> {
+    /// Deletes the expired untagged manifests, and starts the period of newly found ones.
+    async fn expire(
+        &self,
+        view: &View,
+        repository: &RepositoryName,
+        coverage: &mut Option<Option<PullCoverage>>,
+    ) -> io::Result<()> {
         let days = view.policy(&repository.into())?.untagged_days.value;
         if days == 0 {
             return Ok(());
@@ -121,36 +114,52 @@ impl UntaggedExpiry {
             self.repositories.revisit(repository.clone());
             return Ok(());
         }
+        let mut due = self.find_due(repository, self.metadata.wall_ms()).await?;
+        if due.iter().any(|untagged| untagged.since_ms > 0) {
+            if coverage.is_none() {
+                *coverage = Some(self.metadata.collect_pulls().await);
+            }
+            match coverage.flatten() {
+                Some(coverage) => due = self.find_due(repository, coverage.until_ms).await?,
+                None => due.retain(|untagged| untagged.since_ms == 0),
+            }
+        }
         let (job, name) = (self.clone(), repository.clone());
-        let expiry = async move { job.delete_expired(&name, days).await };
+        let expiry = async move {
+            let due = Vec::from_iter(&due);
+            let audit = |event: Event| job.audit.write(event);
+            expire(&job.metadata, &name, days, &due, ACTOR, audit).await
+        };
         // A failover must not separate a deletion from its audit event.
-        self.tasks.run_to_completion(expiry).await
+        self.tasks.run_to_completion(expiry).await.map(drop)
     }
 
-    /// Deletes the expired untagged manifests, and starts the period of newly found ones.
-    async fn delete_expired(&self, repository: &RepositoryName, days: u32) -> io::Result<()> {
-        let (metadata, audit, tasks) = (&self.metadata, &self.audit, &self.tasks);
-        let (view, name) = (metadata.view(), repository.clone());
-        let (now_ms, day_ms) = (view.log_time_ms()?, metadata.tuning().day_ms);
-        let found = tasks.spawn_blocking(move || view.untagged(&name)).await;
-        let found = found.map_err(io::Error::other)??;
+    /// Returns the manifests whose period has not started, or has ended at `now_ms`.
+    async fn find_due(
+        &self,
+        repository: &RepositoryName,
+        now_ms: u64,
+    ) -> io::Result<Vec<Untagged>> {
+        let (view, name) = (self.metadata.view(), repository.clone());
+        let day_ms = self.metadata.tuning().day_ms;
+        let found = self.tasks.spawn_blocking(move || {
+            let mut period = UntaggedPeriod::read(&view, &name, Clock { now_ms, day_ms })?;
+            let untagged = view.untagged(&name)?.into_iter();
+            untagged
+                .map(|manifest| Ok((period.remaining_ms(&manifest)?, manifest)))
+                .collect::<io::Result<Vec<_>>>()
+        });
+        let mut found = found.await.map_err(io::Error::other)??;
         // A full pass finds the manifests that expire later.
-        let horizon_ms = milliseconds(metadata.tuning().inventory_interval);
+        let horizon_ms = milliseconds(self.metadata.tuning().inventory_interval);
         if found
             .iter()
-            .any(|untagged| remaining_ms(untagged, days, now_ms, day_ms) <= Some(horizon_ms))
+            .any(|(left_ms, _)| left_ms.is_none_or(|ms| ms <= horizon_ms))
         {
             self.repositories.revisit(repository.clone());
         }
-        let is_due = |untagged: &&Untagged| {
-            untagged.since_ms == 0 || remaining_ms(untagged, days, now_ms, day_ms) == Some(0)
-        };
-        let due: Vec<&Untagged> = found.iter().filter(is_due).collect();
-        expire(metadata, repository, days, &due, ACTOR, |event| {
-            audit.write(event)
-        })
-        .await
-        .map(drop)
+        found.retain(|(left_ms, manifest)| manifest.since_ms == 0 || *left_ms == Some(0));
+        Ok(found.into_iter().map(|(_, manifest)| manifest).collect())
     }
 }
 
@@ -179,7 +188,7 @@ pub(crate) async fn expire(
                 continue;
             }
             let mut detail = format!(
-                "policy untagged={days}d: untagged and unreferenced for the retention period"
+                "policy untagged={days}d: untagged, unreferenced and not pulled for the retention period"
             );
             for tag in attached {
                 if view.tag_record(repository, &tag)?.is_none() {
@@ -212,64 +221,17 @@ fn command(
     })
 }
 
-/// Returns the untagged manifests of a repository, each with the log time until it expires, if it ever does.
+/// Returns the untagged manifests of a repository, each with the time until it expires, if it ever does.
 pub(crate) fn plan(
     view: &View,
     repository: &RepositoryName,
-    day_ms: u64,
+    clock: Clock,
 ) -> io::Result<Vec<(Untagged, Option<u64>)>> {
-    let (days, now_ms) = (
-        view.policy(&repository.into())?.untagged_days.value,
-        view.log_time_ms()?,
-    );
+    let mut period = UntaggedPeriod::read(view, repository, clock)?;
     let mut planned = Vec::new();
     for manifest in view.untagged(repository)? {
-        let left_ms = remaining_ms(&manifest, days, now_ms, day_ms);
-        let expires = left_ms.is_some()
-            && view
-                .check_delete(
-                    repository,
-                    Deletion::Manifest(&manifest.digest),
-                    Cause::Policy,
-                )?
-                .is_ok();
-        planned.push((manifest, left_ms.filter(|_| expires)));
+        let left_ms = period.expires_in_ms(&manifest)?;
+        planned.push((manifest, left_ms));
     }
     Ok(planned)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::model::oci::{Algorithm, Digest};
-
-    const DAY_MS: u64 = 24 * 3600 * 1000;
-
-    #[test]
-    fn period_starts_when_manifest_is_found() {
-        let found = |since_ms| Untagged {
-            digest: Digest::of(Algorithm::Sha256, b""),
-            since_ms,
-            pushed_at_ms: 0,
-            expired: false,
-        };
-        assert_eq!(
-            remaining_ms(&found(1000), 0, u64::MAX, DAY_MS),
-            None,
-            "expiry is disabled"
-        );
-        assert_eq!(remaining_ms(&found(0), 2, 5000, DAY_MS), Some(2 * DAY_MS));
-        assert_eq!(
-            remaining_ms(&found(1000), 2, 5000, DAY_MS),
-            Some(2 * DAY_MS - 4000)
-        );
-        assert_eq!(
-            remaining_ms(&found(1000), 2, 999 + 2 * DAY_MS, DAY_MS),
-            Some(1)
-        );
-        assert_eq!(
-            remaining_ms(&found(1000), 2, 1000 + 2 * DAY_MS, DAY_MS),
-            Some(0)
-        );
-    }
 }

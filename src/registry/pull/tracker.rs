@@ -72,9 +72,10 @@ fn new_pull(
     local: &Tree,
     image: &PulledImage,
     at_ms: u64,
+    resolution_ms: u64,
 ) -> io::Result<Option<pb::Pull>> {
     let (repository, digest, account) = image;
-    let is_recent = |known_ms: u64| at_ms <= known_ms.saturating_add(PULL_RESOLUTION_MS);
+    let is_recent = |known_ms: u64| at_ms <= known_ms.saturating_add(resolution_ms);
     let record = view.held_manifest(repository, digest)?;
     if record.is_none_or(|record| is_recent(record.pulled_at_ms)) {
         return Ok(None);
@@ -110,13 +111,13 @@ impl PullJournal {
     }
 
     /// Moves buffered pulls to `local` and returns whether it wrote. On failure they stay buffered.
-    fn flush(&self, view: &View, local: &Tree) -> io::Result<bool> {
+    fn flush(&self, view: &View, local: &Tree, resolution_ms: u64) -> io::Result<bool> {
         let _writer = self.writer.locked();
         let pulls = std::mem::take(&mut *self.buffer.locked());
         let write = || {
             let mut batch = Batch::default();
             for (image, at_ms) in &pulls {
-                if let Some(pull) = new_pull(view, local, image, *at_ms)? {
+                if let Some(pull) = new_pull(view, local, image, *at_ms, resolution_ms)? {
                     batch.put(key(&pull), pull.encode_to_vec());
                 }
             }
@@ -255,8 +256,10 @@ impl PullTracker {
 
     async fn flush_pulls(self: &Arc<Self>) -> io::Result<bool> {
         let (tracker, view, local) = (self.clone(), self.node.view(), self.node.metadata.local());
+        // The `untagged` policy needs one pull per day, also where tests shorten the day.
+        let resolution_ms = PULL_RESOLUTION_MS.min(self.node.metadata.tuning().day_ms);
         // Waits out a hung disk, so that the pulls are written as soon as it recovers.
-        blocking(move || may_block(|| tracker.images.flush(&view, &local))).await
+        blocking(move || may_block(|| tracker.images.flush(&view, &local, resolution_ms))).await
     }
 
     async fn report_image_pulls(self: &Arc<Self>) -> Result<(), Error> {
@@ -337,7 +340,7 @@ mod tests {
         let pull = |account: &str, day: u64| {
             let image = ("app".parse().unwrap(), digest.clone(), account.parse().ok());
             journal.record(&image, day * PULL_RESOLUTION_MS);
-            journal.flush(&view, &local).unwrap()
+            journal.flush(&view, &local, PULL_RESOLUTION_MS).unwrap()
         };
         assert!(!pull("trivy", 10) && !pull("scanner-grype", 10));
         assert!(pull("ann", 10) && !pull("bob", 10));

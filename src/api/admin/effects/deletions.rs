@@ -10,10 +10,9 @@ use crate::api::types::{DeletionPreview, PlannedDeletion};
 use crate::db::kv::paging::paged;
 use crate::jobs::retention::days;
 use crate::jobs::retention::plan::{Planner, Totals};
-use crate::jobs::retention::untagged::remaining_ms;
+use crate::jobs::retention::untagged_period::{Clock, UntaggedPeriod};
 use crate::model::policy::{Keep, Key, Prefix, is_under};
 use crate::model::upstream::Upstream;
-use crate::state::{Cause, Deletion};
 use crate::util::clock::milliseconds;
 
 /// Immutability overrides `keep`, so it decides which tags expire too.
@@ -156,21 +155,13 @@ fn untagged(
     day_ms: u64,
 ) -> io::Result<(usize, Vec<PlannedDeletion>)> {
     let (view, mut images, mut found) = (&change.after, 0, Vec::new());
-    let (days, log_time_ms) = (
-        view.policy(prefix)?.untagged_days.value,
-        view.log_time_ms()?,
-    );
     for repository in change.repositories(prefix, &[Key::Untagged])? {
+        let mut period = UntaggedPeriod::read(view, &repository, Clock { now_ms, day_ms })?;
         for image in view.untagged(&repository)? {
-            let deletion = Deletion::Manifest(&image.digest);
-            if view
-                .check_delete(&repository, deletion, Cause::Policy)?
-                .is_ok()
-            {
-                let left_ms = remaining_ms(&image, days, log_time_ms, day_ms).filter(|ms| *ms > 0);
+            if let Some(left_ms) = period.expires_in_ms(&image)? {
                 let planned = |reference: String| PlannedDeletion {
                     reference,
-                    due_at_ms: left_ms.map(|ms| now_ms + ms),
+                    due_at_ms: (left_ms > 0).then(|| now_ms + left_ms),
                 };
                 images += 1;
                 found.push(planned(format!("{repository}@{}", image.digest)));

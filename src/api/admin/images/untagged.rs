@@ -9,9 +9,9 @@ use crate::api::admin::call::{
     invalid_image,
 };
 use crate::api::types::{UntaggedManifest, UntaggedManifests};
-use crate::jobs::retention::untagged::remaining_ms;
+use crate::jobs::retention::untagged_period::{Clock, UntaggedPeriod};
 use crate::model::oci::{Digest, RepositoryName};
-use crate::state::{Cause, Deletion, View};
+use crate::state::View;
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -44,26 +44,25 @@ async fn list(
     let lookup = |view: &View| Ok(view.has_repository(&name)?.then_some(()));
     let ((), staleness_ms) = find_confirmed(&api, &subject, lookup).await?;
     let (repository, limit) = (name.clone(), page.limit(MAX_PAGE_SIZE));
-    let day_ms = api.metadata.tuning().day_ms;
+    let clock = Clock {
+        now_ms: api.metadata.wall_ms(),
+        day_ms: api.metadata.tuning().day_ms,
+    };
     let walked = api.walk(move |view| {
-        let days = view.policy(&(&repository).into())?.untagged_days.value;
-        let (found, now_ms) = (view.untagged(&repository)?, view.log_time_ms()?);
+        let mut period = UntaggedPeriod::read(view, &repository, clock)?;
+        let found = view.untagged(&repository)?;
         let rest = found
             .iter()
             .filter(|manifest| Some(&manifest.digest) > after.as_ref());
         let mut manifests = Vec::new();
         for manifest in rest.take(limit) {
-            let deletion = Deletion::Manifest(&manifest.digest);
-            let guard = view.check_delete(&repository, deletion, Cause::Policy)?;
             manifests.push(UntaggedManifest {
                 digest: manifest.digest.to_string(),
                 pushed_at_ms: manifest.pushed_at_ms,
-                seconds_left: remaining_ms(manifest, days, now_ms, day_ms)
-                    .filter(|_| guard.is_ok())
-                    .map(|left| left / 1000),
+                seconds_left: period.expires_in_ms(manifest)?.map(|left| left / 1000),
             });
         }
-        Ok((days, manifests))
+        Ok((period.days, manifests))
     });
     let (days, manifests) = walked.await?;
     let last = manifests.last().filter(|_| manifests.len() == limit);

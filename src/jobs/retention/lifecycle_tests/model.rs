@@ -11,6 +11,8 @@ pub const DAY_MS: u64 = 24 * 3600 * 1000;
 /// How long a deleted image stays in the recycle bin.
 pub const BIN_DAYS: u64 = 7;
 pub const GRACE_DAYS: u64 = 3;
+/// The age at which the report is overdue.
+pub const OVERDUE_MS: u64 = 10 * DAY_MS;
 /// In descending order of precedence.
 pub const RELEASES: [&str; 4] = ["v2.0.0", "v2.0.0-rc.1", "v1.10", "v1.9"];
 pub const OTHER_TAGS: [&str; 3] = ["prod", "7e3f1a2", "42bc9d0"];
@@ -69,6 +71,7 @@ pub struct Model {
     pub pin: Option<TagName>,
     /// What a cluster has reported, with the day on which it stopped listing it.
     pub reported: BTreeMap<Used, Option<u64>>,
+    pub reported_at: Option<u64>,
     /// When the reporter's grant ends, if it does.
     pub grant_ends: Option<u64>,
     /// The images that are reported by digest, until a user deletes anything. They must stay pullable without a tag.
@@ -107,6 +110,7 @@ impl Model {
     }
 
     pub fn report(&mut self, listing: &[Used]) {
+        self.reported_at = Some(self.now);
         let today = self.now / DAY_MS;
         for used in listing {
             if self.reported.contains_key(used) || self.grant_ends.is_none_or(|end| end > self.now)
@@ -158,6 +162,16 @@ impl Model {
             || self
                 .reported
                 .contains_key(&Used::Digest(self.tags[name].image))
+    }
+
+    /// Returns whether the tag was pushed after a report that is overdue.
+    pub fn is_unreported(&self, name: TagName) -> bool {
+        let tag = self.tags[name];
+        tag.origin == Origin::Pushed
+            && self.grant_ends.is_none_or(|end| end > self.now)
+            && self
+                .reported_at
+                .is_some_and(|at| at + OVERDUE_MS < self.now && tag.time > Some(at))
     }
 
     pub(crate) fn was_pulled(&self, name: TagName, days: u64) -> bool {

@@ -240,7 +240,7 @@ impl Sequence {
             Retention => {
                 system.run_retention();
                 self.accept_deletions(|model, name| {
-                    model.is_retained(name) || model.is_reported(name)
+                    model.is_retained(name) || model.is_reported(name) || model.is_unreported(name)
                 })?;
             }
             Evict => {
@@ -457,6 +457,21 @@ impl Sequence {
                 image.parts().iter().all(serves),
                 "{image:?} cannot be pulled"
             );
+        }
+        let (view, repository) = (&system.view, &system.repository);
+        let has = |image: Image| view.has_manifest(repository, &image.digest()).unwrap();
+        for index in [2, 5, 8].map(Image) {
+            // A hold can keep an attestation, which must then be able to expire on its own.
+            if has(index.attestation()) && !has(index) {
+                let (untagged, digest) = (
+                    view.untagged(repository).unwrap(),
+                    index.attestation().digest(),
+                );
+                assert!(
+                    untagged.iter().any(|manifest| manifest.digest == digest),
+                    "the attestation of {index:?} outlives it"
+                );
+            }
         }
         for (image, kinds) in &model.signatures {
             for kind in kinds {

@@ -6,10 +6,10 @@ use std::collections::BTreeSet;
 use pb::command::Body;
 
 use crate::jobs::retention::lifecycle_tests::images::{Image, Signature};
-use crate::jobs::retention::lifecycle_tests::model::{BIN_DAYS, DAY_MS, GRACE_DAYS};
+use crate::jobs::retention::lifecycle_tests::model::{BIN_DAYS, DAY_MS, GRACE_DAYS, OVERDUE_MS};
 use crate::jobs::retention::references::Resolver;
 use crate::jobs::retention::tags::{DeletionQueue, expire_command, leftover_manifests};
-use crate::jobs::retention::{cached_images, plan};
+use crate::jobs::retention::{cached_images, plan, recycle_bin};
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::proto::state::v1 as pb;
 use crate::model::sync::{Action, Comparison, Direction};
@@ -184,7 +184,13 @@ impl System {
         let listed = resolver.resolve(listing, &BTreeSet::new()).unwrap().images;
         let in_grace = stored.in_grace(view, &listed, false).unwrap();
         let mut revision = stored.record.revision;
-        for update in stored.update(&listed, &in_grace, Some(Default::default())) {
+        let record = pb::InUseRecord {
+            reporter: "reporter".to_owned(),
+            reported_at_ms: self.now,
+            overdue_after_ms: OVERDUE_MS,
+            ..Default::default()
+        };
+        for update in stored.update(&listed, &in_grace, Some(record)) {
             revision = self
                 .replica
                 .propose(1, Body::UpdateInUse(pb::UpdateInUse { revision, ..update }))
@@ -319,7 +325,7 @@ impl System {
             ..Default::default()
         };
         for upstream in self.view.upstreams().unwrap() {
-            let images = self.view.evictable_images(&upstream).unwrap();
+            let images = cached_images::candidates(&self.view, &upstream, self.now).unwrap();
             let coverage = self.view.pull_coverage().unwrap();
             for image in cached_images::select_evictions(images, &limits, coverage) {
                 let scope = crate::state::Scope::Eviction(image.digest);
@@ -363,6 +369,9 @@ impl System {
             }));
         let mut recycled = self.view.binned_of(&self.repository).unwrap();
         recycled.retain(|entry| entry.record.at_ms + BIN_DAYS <= self.now / DAY_MS);
+        let recycled =
+            recycle_bin::without_unreported(&self.view, recycled.iter().collect(), self.now)
+                .unwrap();
         let manifests = recycled
             .iter()
             .map(|entry| pb::Binned {

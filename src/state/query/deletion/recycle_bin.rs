@@ -47,6 +47,14 @@ impl View {
         Ok(self.tree.get(&key)?.is_some())
     }
 
+    /// Returns when a deleted manifest was pushed, in milliseconds since the Unix epoch.
+    pub(crate) fn binned_push_time_ms(&self, binned: &Binned) -> io::Result<u64> {
+        let bin = keys::bin_of(binned.repository.as_str());
+        let record: Option<pb::RepositoryManifestRecord> =
+            self.message(&keys::repository_manifest(&bin, &binned.digest))?;
+        Ok(record.unwrap_or_default().pushed_at_ms)
+    }
+
     /// Returns whether the repository has the manifest and all its blobs again, so that purging it
     /// loses nothing.
     pub fn is_restored(&self, binned: &Binned) -> io::Result<bool> {

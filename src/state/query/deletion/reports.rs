@@ -4,7 +4,7 @@ use std::collections::{HashMap, HashSet};
 use std::io;
 
 use crate::db::decode::invalid;
-use crate::model::oci::{ImageName, Reference};
+use crate::model::oci::{ImageName, Reference, RepositoryName};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::state::keys;
@@ -145,6 +145,30 @@ impl View {
             .iter()
             .filter(|(_, record)| is_overdue(record, now_ms))
             .count())
+    }
+
+    /// Returns the time of the oldest overdue report that could list images of `repository`. Its
+    /// cluster may use anything newer, so automatic deletions must skip that.
+    pub(crate) fn unreported_since_ms(
+        &self,
+        repository: &RepositoryName,
+        now_ms: u64,
+    ) -> io::Result<Option<u64>> {
+        let mut times = Vec::new();
+        for (name, record) in self.in_use_reports()? {
+            if !is_overdue(&record, now_ms) {
+                continue;
+            }
+            // The report may be overdue because its account has expired or was removed.
+            let path = keys::path(repository.as_str(), &[]);
+            let listed = keys::of_path(&keys::reported_by(&name), &path);
+            if self.tree.has_prefix(&listed)?
+                || !self.is_reporter_denied(&record.reporter, repository, now_ms)?
+            {
+                times.push(record.reported_at_ms);
+            }
+        }
+        Ok(times.into_iter().min())
     }
 
     /// Returns the number of reports that list images which their reporter may not protect.
