@@ -289,3 +289,30 @@ async fn a_changed_prefix_is_refused_with_a_new_cache_volume() {
     let client = cluster.client(0);
     client.pull(REPOSITORY, "v1", &image).await.unwrap();
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn regions_on_one_bucket_count_once_unless_it_is_geo_replicated() {
+    let objects = TestObjectStore::s3().await;
+    let stores = [objects.settings("r1"), objects.settings("r2"), Vec::new()];
+    let mut cluster = Cluster::start_each(&stores, &[]).await;
+    push(&cluster, 0, "with-r3").await;
+    cluster.stop(2);
+    eventually("the status explains the outage", TIMEOUT, || async {
+        let reasons = cluster.status(0).await?["reasons"].to_string();
+        reasons.contains("share a store count as one").then_some(())
+    })
+    .await;
+    let (client, image) = (cluster.client(0), Image::small("held"));
+    assert_eq!(client.push(REPOSITORY, "held", &image).await.unwrap(), 503);
+
+    let accept = ["policy", "set", "lenient", "on-unmet=accept"];
+    assert!(command(&cluster, 0, &accept).await.status.success());
+    assert_eq!(client.push("lenient", "v1", &image).await.unwrap(), 201);
+
+    cluster.stop(1);
+    let mut declared = objects.settings("r2");
+    declared.push(("ROADSTEAD_BLOBS__GEO_REPLICATED".into(), "true".into()));
+    cluster.set_region_env(1, declared);
+    cluster.run(1);
+    push(&cluster, 0, "declared").await;
+}

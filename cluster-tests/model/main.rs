@@ -21,6 +21,8 @@
 //! - Raft. There is a single log. Terms, elections and lost entries are left to openraft.
 //! - Residency policies (A20), roles and canceled drains. Each changes the required number of
 //!   replicas in a single entry.
+//! - Regions that share a store. Each node of the model is a store of its own. A test in
+//!   `src/model/policy/shared_stores.rs` checks the counting rule for every layout of four regions.
 //! - Forced removals, which accept data loss, and cloned machines, which stop (A5).
 //! - Multiple blobs (see `state.rs`), and chunked uploads, since staging is not garbage collected.
 //! - Real time. The model reads a node's lag from the committed log, whereas the implementation

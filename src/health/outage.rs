@@ -13,8 +13,6 @@ use crate::model::conditions::{Condition, abridged, codes};
 use crate::model::consumer::{Consumer, Reach};
 use crate::model::service::Availability;
 use crate::model::topology::{NodeId, RegionName, Role};
-use crate::state::machine::placement::placements::required_ack_regions;
-use crate::state::machine::version::COMMAND_VERSION;
 use crate::state::query::{NodeInfo, Serving};
 
 /// A failure in addition to the current ones. The default is none.
@@ -167,20 +165,19 @@ impl StatusInputs {
         let storing = self.storing_during(regions, outage);
         let has_quorum = self.keeps_quorum(regions, outage);
         let is_reachable = !self.serving_regions(outage).is_empty();
-        let members = self
-            .nodes
-            .iter()
-            .chain(&self.awaited)
-            .filter(|it| !outage.nodes.contains(&it.id));
-        let members = Vec::from_iter(members.cloned());
+        // Unlike a failure or a drain, a removal can lower the number of regions that a push needs.
+        let is_removal = outage.voters.is_some();
+        let mut members = [&self.nodes[..], &self.awaited].concat();
+        members.retain(|it| !is_removal || !outage.nodes.contains(&it.id));
         let blocked = self.policies.iter().filter(|policy| {
-            // Unlike a failure or a drain, a removal can lower the number of regions that a push needs.
-            let required = outage.voters.as_ref().map_or(policy.required, |_| {
-                required_ack_regions(&members, u32::MAX, &policy.regions, COMMAND_VERSION)
-                    .min(policy.required)
-            });
+            let target = self.ack_target(policy, &members);
+            let required = if is_removal {
+                target.needed
+            } else {
+                policy.required
+            };
             let available = storing.iter().filter(|region| policy.regions.has(region));
-            !has_quorum || !is_reachable || available.count() < required
+            !has_quorum || !is_reachable || target.count(available.copied()) < required
         });
         blocked
             .map(|policy| self.prefix_name(policy).to_owned())
@@ -386,6 +383,7 @@ impl StatusInputs {
 mod tests {
     use crate::health::tests::{placement, policy, three_regions};
     use crate::model::consumer::consumer;
+    use crate::model::policy::SharedStores;
     use crate::model::topology::{NodeId, Role};
 
     #[test]
@@ -450,6 +448,19 @@ mod tests {
                 .unwrap(),
             "*"
         );
+    }
+
+    #[test]
+    fn pushes_stop_without_the_only_other_store() {
+        let with = |reachable: &[u64], sharing: &[&str]| {
+            let mut inputs = three_regions(reachable);
+            let domains = sharing.iter().map(|it| ((*it).into(), "s3://a".into()));
+            inputs.placement_rules.stores = SharedStores::new(domains.collect());
+            inputs.blocked_pushes(&inputs.regions(), &Default::default())
+        };
+        assert!(with(&[1, 2], &["r1", "r2"]).contains("*"));
+        assert!(with(&[1, 3], &["r1", "r2"]).is_empty());
+        assert!(with(&[1, 2], &["r1", "r2", "r3"]).is_empty());
     }
 
     #[test]

@@ -80,6 +80,7 @@ pub(super) fn start_repeatable_loops(
     warm_up::start(now("peer-warm-up"), node);
     now("bucket-probe").run(node.blobs.clone(), BlobStore::probe_bucket);
     storage.start_health_tracking(now("bucket-health"));
+    storage.start_recording_failure_domain(after_boot("failure-domain"));
     storage.start_following_role(after_boot("standby-role"));
     after_boot("bucket-ownership").run(storage.clone(), StorageBackend::maintain_ownership);
     after_boot("inventory").run(inventory.clone(), Inventory::run);

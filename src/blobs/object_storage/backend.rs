@@ -29,6 +29,8 @@ pub struct Access {
     pub ca: Option<PathBuf>,
     /// Whether downloads may be redirected to presigned URLs.
     pub redirects: bool,
+    /// Whether the store survives the loss of a site, so that regions can share it.
+    pub is_geo_replicated: bool,
 }
 
 impl fmt::Display for Address {

@@ -91,7 +91,8 @@ impl Bucket {
         let bucket = Bucket::new(name, objects, prefix, multipart_dir, tasks)?;
         Ok(Bucket {
             signer: redirects_enabled(address, &environment()).then_some(signer),
-            failure_domain: Some(failure_domain(address, &environment())),
+            failure_domain: (!address.access.is_geo_replicated)
+                .then(|| failure_domain(address, &environment())),
             ..bucket
         })
     }

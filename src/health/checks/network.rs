@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 
-use crate::health::inputs::{StatusInputs, about_node, shortfall};
+use crate::health::inputs::{StatusInputs, about_node};
 use crate::health::types::Region;
 use crate::health::{clocks, links};
 use crate::model::conditions::{Condition, codes};
@@ -53,7 +53,7 @@ impl StatusInputs {
         let lacks_receivers = self
             .policies
             .iter()
-            .any(|it| shortfall(it, &receivers).is_some());
+            .any(|it| self.shortfall(it, &receivers).is_some());
         let (unavailable_blobs, _) = self.serving().cost(&self.placements, &peers);
         let effect = |can_fail: bool| {
             if can_fail && node.role.serves_registry() {

@@ -1,6 +1,6 @@
 //! Whether the blobs have their replicas, and whether new pushes can get theirs.
 
-use crate::health::inputs::{StatusInputs, shortfall};
+use crate::health::inputs::StatusInputs;
 use crate::health::types::{LOSS_REMEDY, Region, State};
 use crate::model::conditions::{Condition, abridged, codes};
 use crate::model::policy::Prefix;
@@ -49,7 +49,9 @@ impl StatusInputs {
         }
         let storing = self.storing_regions(regions);
         let policies = self.policies.iter().filter(|_| self.has_quorum());
-        all.extend(policies.filter_map(|it| Some(self.unmet_ack(it, shortfall(it, &storing)?))));
+        all.extend(
+            policies.filter_map(|it| Some(self.unmet_ack(it, self.shortfall(it, &storing)?))),
+        );
     }
 
     /// Describes the blobs that only a returning region may have, if there are any.
@@ -161,9 +163,14 @@ impl StatusInputs {
                 "accept fewer replicas with `roadstead policy set '{prefix}' on-unmet=accept`"
             ),
         };
+        let sharing = if self.shared_stores().is_empty() {
+            ""
+        } else {
+            " (regions that share a store count as one)"
+        };
         let condition = codes::ACK_UNMET.of_cluster(format!(
             "{subject} `ack` policy requires {required} regions, but only {available} can store \
-             blobs; restore a region, or {remedy}"
+             blobs{sharing}; restore a region, or {remedy}"
         ));
         let condition = condition.about(format!("prefix {prefix}"));
         condition.with_effect(Yes, pushes)

@@ -8,14 +8,16 @@
 //! links. The registry-wide requirement is not stored there, so changing it rewrites no blob.
 //!
 //! A requirement is met when enough of its regions have a live replica (one on a node that is in
-//! service), or all of them if there are too few. A blob may be stored only in regions that one of
-//! its requirements allows (invariant A20).
+//! service), or all of them if there are too few. `shared_stores.rs` has the rule for regions that
+//! share a store. A blob may be stored only in regions that one of its requirements allows
+//! (invariant A20).
 
 use std::collections::BTreeSet;
 
 use crate::model::policy::effective::Effective;
 use crate::model::policy::prefix::ALL;
 use crate::model::policy::regions::Regions;
+use crate::model::policy::shared_stores::SharedStores;
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::RegionName;
 
@@ -161,6 +163,7 @@ pub struct CopyRules {
     pub regions: Regions,
     /// The regions that store blobs and are not being removed from the cluster.
     pub data_regions: BTreeSet<RegionName>,
+    pub stores: SharedStores,
 }
 
 impl CopyRules {
@@ -216,8 +219,11 @@ impl CopyRules {
         for (copies, regions) in self.resolved_requirements(requirements) {
             let eligible = self.data_regions_in(regions);
             let needed = eligible.len().min(copies.min(max_copies) as usize);
-            if live.iter().filter(|region| regions.has(region)).count() < needed {
-                candidates.extend(eligible.difference(live).cloned());
+            let target = self.stores.target(&eligible, needed);
+            let held = || live.iter().filter(|region| regions.has(region));
+            if !target.is_met_by(held()) {
+                let (held, eligible) = (held().collect(), eligible.into_iter());
+                candidates.extend(eligible.filter(|region| target.is_advanced_by(&held, region)));
             }
         }
         (!candidates.is_empty()).then_some(candidates)
@@ -303,6 +309,7 @@ mod tests {
             copies,
             regions: regions.parse().unwrap(),
             data_regions: set("r1,r2,r3,r4,r5"),
+            stores: SharedStores::default(),
         }
     }
 

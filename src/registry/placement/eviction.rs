@@ -445,6 +445,7 @@ mod tests {
             copies: 2,
             regions: regions.parse().unwrap(),
             data_regions: nodes.iter().map(|node| node.region.clone()).collect(),
+            ..CopyRules::default()
         };
         let (anywhere, east) = (rules("*"), rules("r1,r2"));
         let holder = |&(id, counted): &(u64, bool)| Holder {

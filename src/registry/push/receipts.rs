@@ -15,6 +15,7 @@ use futures_util::{StreamExt, stream};
 use tokio::time::Instant;
 
 use crate::model::oci::{Descriptor, Digest, RepositoryName};
+use crate::model::policy::ReplicaTarget;
 use crate::model::proto::peer::v1 as peer;
 use crate::model::proto::state::v1::Receipt;
 use crate::model::topology::{NodeId, RegionName};
@@ -209,10 +210,11 @@ impl Replicator {
         let (mut waiting, mut round, mut checked_at) = (None, 0, Instant::now());
         loop {
             round += 1;
-            let needed = match ack {
-                Ack::Policy => self.node.view().ack_needed(repository)?,
-                Ack::OneRegion => 1,
-            };
+            let mut target = self.node.view().ack_target(&repository.into())?;
+            if ack == Ack::OneRegion {
+                target.needed = 1;
+            }
+            let needed = target.needed;
             let own_id = self.node.id();
             let regions = self.node.eligible_nodes(repository)?;
             let is_stalled = self.check_not_stalled().is_err();
@@ -236,14 +238,15 @@ impl Replicator {
                 .add_own_receipts(unconfirmed, timeout, &mut receipts)
                 .await?;
             let lacking_receipts = |receipts: &PushReceipts| -> Vec<Descriptor> {
-                let lacks_receipts =
-                    |blob: &&Descriptor| receipts.regions(&blob.digest, &regions).len() < needed;
+                let lacks_receipts = |blob: &&Descriptor| {
+                    !target.is_met_by(receipts.regions(&blob.digest, &regions))
+                };
                 blobs.iter().filter(lacks_receipts).cloned().collect()
             };
             let mut missing = lacking_receipts(&receipts);
             if !missing.is_empty() {
                 let is_complete = |receipts: &PushReceipts| lacking_receipts(receipts).is_empty();
-                let from_peers = Box::pin(self.peer_receipts(&missing, &regions, needed));
+                let from_peers = Box::pin(self.peer_receipts(&missing, &regions, &target));
                 receipts
                     .add_remote(from_peers, &self.transfers, &missing, is_complete)
                     .await;
@@ -255,7 +258,7 @@ impl Replicator {
             }
             receipts.under_replicated = self
                 .accept_under_replicated(
-                    repository, &missing, &receipts, &regions, needed, &shortfall,
+                    repository, &missing, &receipts, &regions, &target, &shortfall,
                 )
                 .await?;
             if receipts.under_replicated.is_some() {
@@ -264,7 +267,7 @@ impl Replicator {
             let mut in_flight = Vec::new();
             for blob in &missing {
                 let covered = receipts.regions(&blob.digest, &regions);
-                if shortfall.send_where_needed(blob, &covered, &regions, needed, is_store_up) {
+                if shortfall.send_where_needed(blob, &covered, &regions, &target, is_store_up) {
                     in_flight.push(blob.digest.clone());
                 }
             }
@@ -284,6 +287,10 @@ impl Replicator {
                     }
                     _ if missing.iter().any(is_lost) => {
                         "every replica of a blob was lost; push the image again to upload it"
+                    }
+                    0 if self.shares_store(&regions) => {
+                        "regions that share a store count as one, and no other store is \
+                         reachable; push again when `roadstead status` shows that more regions are up"
                     }
                     0 => {
                         "no other region is reachable and has working storage; push again when \
@@ -325,7 +332,7 @@ impl Replicator {
         missing: &[Descriptor],
         receipts: &PushReceipts,
         eligible: &BTreeMap<NodeId, RegionName>,
-        needed: usize,
+        target: &ReplicaTarget,
         shortfall: &Shortfall<'_>,
     ) -> io::Result<Option<UnderReplicated>> {
         let policy = self.node.view().policy(&repository.into())?;
@@ -338,16 +345,18 @@ impl Replicator {
                 reachable.insert(region);
             }
         }
-        if reachable.len() >= needed {
+        if target.is_met_by(reachable.iter().copied()) {
             return Ok(None);
         }
+        let needed = target.needed;
         let mut min_regions = needed;
         for blob in missing {
             let covered = receipts.regions(&blob.digest, eligible);
-            if covered.is_empty() || !reachable.is_subset(&covered) {
+            let would_count = |region: &&RegionName| target.is_advanced_by(&covered, region);
+            if covered.is_empty() || reachable.iter().any(would_count) {
                 return Ok(None);
             }
-            min_regions = min_regions.min(covered.len());
+            min_regions = min_regions.min(target.count(covered));
         }
         let regions = min_regions;
         Ok(Some(UnderReplicated { regions, needed }))
@@ -359,18 +368,14 @@ impl Replicator {
         &self,
         blobs: &[Descriptor],
         regions: &BTreeMap<NodeId, RegionName>,
-        needed: usize,
+        target: &ReplicaTarget,
     ) -> Vec<Receipt> {
         let digests: Vec<String> = blobs.iter().map(|blob| blob.digest.to_string()).collect();
         let peers = &self.node.peers;
         let mut targets = peers.by_distance();
         targets.retain(|node| regions.contains_key(node) && peers.is_responsive(*node));
-        if regions
-            .keys()
-            .filter(|node| self.can_receive(**node))
-            .count()
-            >= needed
-        {
+        let working = regions.iter().filter(|(node, _)| self.can_receive(**node));
+        if target.is_met_by(working.map(|(_, region)| region)) {
             targets.retain(|node| peers.can_store(*node));
         }
         // The calls outlive a push that no longer needs them, because HTTP/2 servers close a

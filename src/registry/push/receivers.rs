@@ -22,8 +22,18 @@ impl Replicator {
         (node == self.node.id() || peers.may_be_reachable(node)) && peers.can_store(node)
     }
 
+    /// Returns whether two of the `eligible` regions share a store.
+    pub(super) fn shares_store(&self, eligible: &BTreeMap<NodeId, RegionName>) -> bool {
+        let stores = self.node.view().shared_stores().unwrap_or_default();
+        eligible.values().any(|first| {
+            let mut others = eligible.values().filter(|other| *other != first);
+            others.any(|other| stores.are_shared(first, other))
+        })
+    }
+
     /// Returns the `eligible` peers that can receive a replica, best first: responsive peers before
-    /// others, direct links before relayed ones, fast links before slow ones, and then the nearest.
+    /// others, other stores before this region's, direct links before relayed ones, fast links
+    /// before slow ones, and then the nearest.
     /// Those that are about equally near have the order in which repair chooses them for `repository`.
     pub(super) fn receivers<'a>(
         &self,
@@ -40,11 +50,13 @@ impl Replicator {
             .first()
             .map_or(Duration::ZERO, |(node, _)| round_trip(*node));
         let limit = nearest.saturating_add(nearest / 4 + SAME_DISTANCE);
+        let stores = self.node.view().shared_stores().unwrap_or_default();
         receivers.sort_by_cached_key(|&(node, region)| {
             let rank = (round_trip(node) <= limit).then(|| region.rank_for(repository.as_str()));
             let slowness = self.transfers.pacer(node).slowness();
             (
                 !peers.is_responsive(node),
+                stores.are_shared(self.node.region(), region),
                 peers.relays(node).len(),
                 slowness,
                 rank.is_none(),

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::model::oci::{Descriptor, Digest, RepositoryName};
+use crate::model::policy::ReplicaTarget;
 use crate::model::proto::peer::v1::NodeStatusRequest;
 use crate::model::topology::{NodeId, RegionName};
 use crate::registry::push::replicator::Replicator;
@@ -55,7 +56,7 @@ impl<'a> Shortfall<'a> {
         }
     }
 
-    /// Starts transfers until the blob has `needed` regions, counting the `covered` ones and the
+    /// Starts transfers until the blob meets `target`, counting the `covered` regions and the
     /// transfers that are running and not late. Returns whether any transfer is running.
     ///
     /// This node is a receiver only if `is_store_up`: its bucket, if any, has just responded.
@@ -64,19 +65,23 @@ impl<'a> Shortfall<'a> {
         blob: &Descriptor,
         covered: &BTreeSet<&RegionName>,
         eligible: &BTreeMap<NodeId, RegionName>,
-        needed: usize,
+        target: &ReplicaTarget,
         is_store_up: bool,
     ) -> bool {
         let replicator = self.replicator;
         let in_flight = replicator.transfers.in_flight(&blob.digest);
-        let (mut excluded, mut on_time) = (covered.clone(), 0);
+        let (mut excluded, mut expected, mut unassigned) = (covered.clone(), covered.clone(), 0);
         for transfer in &in_flight {
             let transfer = transfer.borrow().clone();
             // A transfer that has not chosen its receiver yet is assumed to be on time.
             let is_alive = transfer.to.is_none_or(|to| self.is_responsive(to));
             let is_alive = is_alive || transfer.is_advancing();
-            on_time += usize::from(is_alive && transfer.waited() < LATE_AFTER);
-            excluded.extend(transfer.to.and_then(|to| eligible.get(&to)));
+            let region = transfer.to.and_then(|to| eligible.get(&to));
+            if is_alive && transfer.waited() < LATE_AFTER {
+                expected.extend(region);
+                unassigned += usize::from(region.is_none());
+            }
+            excluded.extend(region);
         }
         let mut receivers = replicator.receivers(self.repository, eligible);
         // A blob that was mounted, skipped or uploaded elsewhere crosses only one link to get here.
@@ -99,8 +104,12 @@ impl<'a> Shortfall<'a> {
             let started = self.started.get(&(blob.digest.clone(), *node));
             started.map_or(0, |(_, attempts)| *attempts)
         });
-        receivers.retain(|&(_, region)| excluded.insert(region));
-        receivers.truncate(needed.saturating_sub(covered.len() + on_time));
+        receivers.retain(|&(_, region)| {
+            target.count(expected.iter().copied()) + unassigned < target.needed
+                && target.is_advanced_by(&expected, region)
+                && excluded.insert(region)
+                && expected.insert(region)
+        });
         for (to, _) in &receivers {
             self.start(*to, blob);
         }

@@ -18,11 +18,14 @@ use tokio::time::Instant;
 
 use crate::blobs::Access;
 use crate::model::proto::peer::v1::{NodeStatusRequest, StoreStatus};
+use crate::model::proto::state::v1 as pb;
+use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::NodeId;
 use crate::registry::local::blobs::LocalBlobs;
 use crate::registry::local::node::LocalNode;
 use crate::registry::placement::inventory::Inventory;
 use crate::registry::scrub::state::ScrubState;
+use crate::util::budget::Budget;
 use crate::util::locks::Locked;
 use crate::util::loops::Loop;
 
@@ -80,6 +83,29 @@ impl StorageBackend {
             .blobs
             .failure_domain()
             .filter(|_| !self.has_blobs_on_disk())
+    }
+
+    /// Keeps the region's failure domain current in the replicated state.
+    pub fn start_recording_failure_domain(self: &Arc<Self>, recording: Loop) {
+        recording
+            .starting_now()
+            .every(POLL_INTERVAL, self.clone(), |storage| {
+                storage.record_failure_domain().boxed()
+            });
+    }
+
+    async fn record_failure_domain(&self) -> anyhow::Result<()> {
+        let (view, domain) = (self.node.view(), self.failure_domain());
+        let is_recorded = view.shared_stores()?.domain_of(self.node.region()) == domain.as_deref();
+        if is_recorded || !self.node.is_active() || !view.has_safe_defaults()? {
+            return Ok(());
+        }
+        let domain = domain.unwrap_or_default();
+        let body = Body::RecordFailureDomain(pb::RecordFailureDomain { domain });
+        let recorded = self.node.commit(body, Budget::default()).await;
+        recorded
+            .map(drop)
+            .context("failed to record the region's store")
     }
 
     fn region_status(&self) -> Option<StoreStatus> {

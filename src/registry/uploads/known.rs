@@ -169,7 +169,10 @@ impl KnownLayers {
             *id == node.id()
                 || has_blob && node.peers.is_responsive(*id) && node.peers.can_store(*id)
         });
-        if regions.len() < view.ack_needed(repository)? {
+        if !view
+            .ack_target(&repository.into())?
+            .is_met_by(regions.values())
+        {
             return Ok(None);
         }
         // Clients limit their tokens to the repository that they push to.

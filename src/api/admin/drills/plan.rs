@@ -14,7 +14,7 @@ use crate::api::admin::call::{
 use crate::api::admin::drills::running::{HINT, MAX_OUTAGE_SECONDS, running};
 use crate::api::types;
 use crate::api::types::{DrillCheck, DrillPlan, DrillRequest, Force, Region, Scenario, Status};
-use crate::health::{Outage, StatusInputs, shortfall};
+use crate::health::{Outage, StatusInputs};
 use crate::model::topology::NodeId;
 
 /// The number of images that the details of a check name.
@@ -299,7 +299,7 @@ fn ack_check(inputs: &StatusInputs, status: &Status, outage: Outage, force: bool
     };
     let example = inputs.policies.iter().find_map(|policy| {
         let (prefix, required) = (&policy.prefix, policy.required);
-        let remaining = shortfall(policy, &storing)?;
+        let remaining = inputs.shortfall(policy, &storing)?;
         let regions = inputs.placement_rules.data_regions.iter();
         let total = regions.filter(|name| policy.regions.has(name)).count();
         Some(format!(

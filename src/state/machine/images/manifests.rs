@@ -191,7 +191,7 @@ impl Apply<'_> {
         {
             1
         } else {
-            validator.required_regions
+            validator.required_regions()
         };
         let mut is_under_replicated = false;
         let mut holders = BTreeMap::new();
@@ -205,7 +205,7 @@ impl Apply<'_> {
             if regions < min_regions {
                 need_receipts.push(text);
             }
-            is_under_replicated |= regions < validator.required_regions;
+            is_under_replicated |= regions < validator.required_regions();
             holders.insert(digest.clone(), nodes);
         }
         if !need_receipts.is_empty() {

@@ -1,5 +1,5 @@
-//! Records the regions whose failed node is being replaced, or that survived a recovery and have yet
-//! to rejoin.
+//! Records the regions whose failed node is being replaced, or that have yet to rejoin after a
+//! restore or recovery.
 //!
 //! Such a region still counts when `ack` is resolved to a number of regions. Otherwise, removing
 //! the failed node would let pushes succeed with fewer copies until the region is back.
@@ -7,13 +7,13 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use crate::model::policy::Regions;
+use crate::model::policy::{Regions, ReplicaTarget};
 use crate::model::topology::{NodeId, RegionName};
 use crate::state::keys;
 use crate::state::machine::context::{Apply, Decision};
 use crate::state::machine::extension::RegionSettings;
 use crate::state::machine::members::node_info::NodeInfo;
-use crate::state::machine::placement::placements::required_ack_regions;
+use crate::state::machine::placement::placements;
 use crate::state::machine::refusal;
 
 impl Apply<'_> {
@@ -57,14 +57,21 @@ impl Apply<'_> {
     }
 
     /// Returns how many regions must store a push in a cluster of `nodes` and the awaited regions.
-    pub(crate) fn required_regions(
+    pub(crate) fn ack_target(
         &self,
         nodes: &[NodeInfo],
         ack: u32,
         within: &Regions,
         version: u32,
-    ) -> io::Result<usize> {
+    ) -> io::Result<ReplicaTarget> {
         let nodes = [nodes, &self.awaited_nodes()?].concat();
-        Ok(required_ack_regions(&nodes, ack, within, version))
+        let stores = self.shared_stores()?;
+        Ok(placements::ack_target(
+            &nodes,
+            &stores,
+            ack as usize,
+            within,
+            version,
+        ))
     }
 }

@@ -208,6 +208,7 @@ impl Apply<'_> {
             placements: stored_placements,
             policy: self.policy(&Prefix::All)?,
             ignores_unbooted: self.supports(VERSION_WITH_DRAINS)?,
+            stores: self.shared_stores()?,
         };
         Ok(rows.under_replicated_without(nodes, id))
     }

@@ -4,6 +4,7 @@ mod awaited;
 pub(super) mod buckets;
 pub(super) mod cluster;
 pub(super) mod failover;
+mod failure_domains;
 pub(crate) mod joining;
 pub(super) mod leaving;
 pub(crate) mod lineage;

@@ -13,7 +13,9 @@ use std::io;
 use bytes::Bytes;
 
 use crate::db::decode::{decode, invalid};
-use crate::model::policy::{CopyRules, Effective, Regions, ReplicaRequirements};
+use crate::model::policy::{
+    CopyRules, Effective, Regions, ReplicaRequirements, ReplicaTarget, SharedStores,
+};
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, RegionName};
 use crate::state::keys;
@@ -38,6 +40,7 @@ pub struct PlacementTable {
     pub policy: Effective,
     /// Whether the cluster version is 5 or later; see [`data_regions`] for the effect.
     pub ignores_unbooted: bool,
+    pub stores: SharedStores,
 }
 
 /// The totals of referenced blobs with fewer live replicas than required.
@@ -85,7 +88,13 @@ pub fn data_regions(
 ///
 /// From cluster version 8 on, a draining region raises that cap until its removal starts, although
 /// its replicas do not count. A drain therefore never makes a push less durable.
-pub fn required_ack_regions(nodes: &[NodeInfo], ack: u32, within: &Regions, version: u32) -> usize {
+pub(crate) fn ack_target(
+    nodes: &[NodeInfo],
+    stores: &SharedStores,
+    ack: usize,
+    within: &Regions,
+    version: u32,
+) -> ReplicaTarget {
     let mut regions = data_regions(nodes, None, version >= VERSION_WITH_DRAINS);
     if version >= VERSION_WITH_SAFE_DRAINS {
         let draining = nodes.iter().filter(|node| node.is_leaving());
@@ -93,8 +102,8 @@ pub fn required_ack_regions(nodes: &[NodeInfo], ack: u32, within: &Regions, vers
         let draining = draining.filter(|node| node.keeps_blobs());
         regions.extend(draining.map(|node| node.region.clone()));
     }
-    let within = regions.iter().filter(|region| within.has(region));
-    within.count().min(ack as usize).max(1)
+    regions.retain(|region| within.has(region));
+    stores.target(&regions, regions.len().min(ack).max(1))
 }
 
 /// Returns the replication rules for the registry-wide `policy`, ignoring the node `without`.
@@ -103,11 +112,13 @@ pub fn rules(
     nodes: &[NodeInfo],
     without: Option<NodeId>,
     ignores_unbooted: bool,
+    stores: SharedStores,
 ) -> CopyRules {
     CopyRules {
         copies: policy.copies.value,
         regions: policy.regions.value.clone(),
         data_regions: data_regions(nodes, without, ignores_unbooted),
+        stores,
     }
 }
 
@@ -140,7 +151,13 @@ impl PlacementTable {
         without: Option<NodeId>,
         max_required: impl Fn(&[NodeId]) -> u32,
     ) -> UnderReplicated {
-        let rules = rules(&self.policy, nodes, without, self.ignores_unbooted);
+        let rules = rules(
+            &self.policy,
+            nodes,
+            without,
+            self.ignores_unbooted,
+            self.stores.clone(),
+        );
         let mut totals = UnderReplicated::default();
         for placement in &self.placements {
             let holders = &placement.holders;

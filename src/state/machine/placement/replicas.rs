@@ -18,7 +18,9 @@ use std::io;
 
 use crate::model::fault::Fault;
 use crate::model::oci::Digest;
-use crate::model::policy::{CopyRules, Effective, Prefix, Regions, ReplicaRequirements};
+use crate::model::policy::{
+    CopyRules, Effective, Prefix, Regions, ReplicaRequirements, ReplicaTarget,
+};
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, RegionName};
 use crate::state::keys;
@@ -40,11 +42,15 @@ pub struct ReceiptValidator {
     nodes: BTreeMap<NodeId, NodeInfo>,
     /// The regions whose replicas count.
     allowed_regions: Regions,
-    /// Distinct regions that must hold a blob.
-    pub required_regions: usize,
+    target: ReplicaTarget,
 }
 
 impl ReceiptValidator {
+    /// Returns how many replicas a blob needs.
+    pub fn required_regions(&self) -> usize {
+        self.target.needed
+    }
+
     /// Returns the node that issued a receipt, or `None` if the receipt is invalid.
     ///
     /// A valid receipt is unexpired, belongs to this lineage, and was issued since the node's last
@@ -63,15 +69,16 @@ impl ReceiptValidator {
         is_valid.then_some(node)
     }
 
-    /// Returns the number of allowed regions in which one of `holders` is live.
+    /// Returns how many replicas the live `holders` provide in the allowed regions.
     pub fn live_regions(&self, holders: &[NodeId]) -> usize {
         let nodes = self.nodes.values();
         let live = nodes.filter(|node| node.is_live() && holders.contains(&node.store));
         let live = live.filter(|node| self.allowed_regions.has(&node.region));
-        live.map(|node| &node.region).collect::<BTreeSet<_>>().len()
+        self.target
+            .count(BTreeSet::from_iter(live.map(|node| &node.region)))
     }
 
-    /// Returns the store IDs with a valid receipt for the blob, and how many regions they span.
+    /// Returns the store IDs with a valid receipt for the blob, and how many replicas they count as.
     pub fn holders(
         &self,
         digest: &str,
@@ -89,7 +96,7 @@ impl ReceiptValidator {
                 regions.insert(&node.region);
             }
         }
-        (holders, regions.len())
+        (holders, self.target.count(regions))
     }
 }
 
@@ -102,17 +109,16 @@ impl Apply<'_> {
     fn receipt_validator_within(&self, ack: u32, within: Regions) -> io::Result<ReceiptValidator> {
         let cluster = self.cluster()?;
         let nodes = self.nodes()?;
-        let needed = if Fault::AcknowledgesWithOneRegion.is_injected() {
-            1
-        } else {
-            self.required_regions(&nodes, ack, &within, version::of_cluster(&cluster))?
-        };
+        let mut target = self.ack_target(&nodes, ack, &within, version::of_cluster(&cluster))?;
+        if Fault::AcknowledgesWithOneRegion.is_injected() {
+            target.needed = 1;
+        }
         Ok(ReceiptValidator {
             now_ms: self.log_time_ms()?,
             lineage: cluster.lineage,
             nodes: nodes.into_iter().map(|node| (node.id, node)).collect(),
             allowed_regions: within,
-            required_regions: needed,
+            target,
         })
     }
 
@@ -124,6 +130,7 @@ impl Apply<'_> {
             &self.nodes()?,
             None,
             self.supports(VERSION_WITH_DRAINS)?,
+            self.shared_stores()?,
         ))
     }
 

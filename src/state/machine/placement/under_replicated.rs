@@ -66,7 +66,7 @@ impl Apply<'_> {
             let is_linked = !record.absent.contains(&blob.to_string());
             if is_linked
                 && validator.live_regions(&self.counted_holders(&blob)?)
-                    < validator.required_regions
+                    < validator.required_regions()
             {
                 return Ok(false);
             }

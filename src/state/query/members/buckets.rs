@@ -3,12 +3,25 @@
 
 use std::io;
 
+use crate::model::policy::{Prefix, ReplicaTarget, SharedStores};
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, RegionName};
 use crate::state::keys;
 use crate::state::query::view::View;
 
 impl View {
+    pub(crate) fn shared_stores(&self) -> io::Result<SharedStores> {
+        self.dry_run(|apply| apply.shared_stores())
+    }
+
+    /// Returns the replicas that a push under `prefix` needs, given the stores that regions share.
+    pub(crate) fn ack_target(&self, prefix: &Prefix) -> io::Result<ReplicaTarget> {
+        let policy = self.policy(prefix)?;
+        let version = self.cluster_version()?.unwrap_or_default();
+        let (ack, within) = (policy.ack.value, &policy.regions.value);
+        self.dry_run(|apply| apply.ack_target(&self.nodes()?, ack, within, version))
+    }
+
     /// Returns the bucket record with this store ID, or an empty one. A store ID is the ID of the
     /// first node that used the bucket.
     pub(crate) fn bucket_record(&self, store: NodeId) -> io::Result<pb::BucketRecord> {

@@ -37,6 +37,7 @@ impl View {
             placements: self.placements()?,
             policy: self.policy(&Prefix::All)?,
             ignores_unbooted: self.supports(VERSION_WITH_DRAINS)?,
+            stores: self.shared_stores()?,
         })
     }
 

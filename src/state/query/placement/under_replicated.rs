@@ -72,7 +72,8 @@ impl View {
         manifest: &Digest,
         live: impl Fn(&[NodeId]) -> BTreeSet<RegionName>,
     ) -> io::Result<Vec<Digest>> {
-        let (needed, regions) = (self.ack_needed(repository)?, self.regions(repository)?);
+        let target = self.ack_target(&repository.into())?;
+        let regions = self.regions(repository)?;
         let repo_manifest = self
             .held_manifest(repository, manifest)?
             .unwrap_or_default();
@@ -91,7 +92,7 @@ impl View {
             let counted = holders.iter().filter(|h| h.counted).map(|h| h.node);
             let holding_regions = live(&counted.collect::<Vec<_>>());
             let allowed = holding_regions.iter().filter(|region| regions.has(region));
-            if allowed.count() < needed {
+            if !target.is_met_by(allowed) {
                 blobs.push(digest);
             }
         }
