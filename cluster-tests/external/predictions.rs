@@ -79,7 +79,10 @@ async fn restore(cluster: &mut Cluster) -> usize {
     );
     run(cluster, node, &line).await;
     cluster.run(node);
-    wait_until_writable(cluster, node).await;
+    eventually("the restored region leads", TIMEOUT, || async {
+        cluster.status(node).await?["leader"].as_str().map(drop)
+    })
+    .await;
     node
 }
 

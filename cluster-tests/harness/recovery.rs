@@ -4,6 +4,8 @@ use std::path::{Path, PathBuf};
 use std::process::Output;
 use std::time::Duration;
 
+use reqwest::Method;
+
 use crate::harness::client::{Image, random_bytes};
 use crate::harness::cluster::Cluster;
 use crate::harness::commands::{expect_success, run_async};
@@ -55,6 +57,24 @@ pub async fn wait_until_writable(cluster: &Cluster, i: usize) {
             (health.status() == 200).then_some(())
         },
     )
+    .await;
+}
+
+/// Runs `region cancel-add` for every region that the restored or recovered node `i` awaits, except
+/// the survivors.
+pub async fn give_up_lost_regions(cluster: &Cluster, i: usize) {
+    let client = cluster.client(i);
+    eventually("no lost region is awaited", RECOVERY_TIMEOUT, || async {
+        let list = client.json("/api/v1/regions").await?;
+        let names = |key: &str| list[key].as_array().cloned().unwrap_or_default();
+        let mut lost = names("awaited");
+        lost.retain(|region| !names("survivors").contains(region));
+        for region in &lost {
+            let path = format!("/api/v1/regions/{}/join-token", region.as_str()?);
+            client.request(Method::DELETE, &path).send().await.ok()?;
+        }
+        lost.is_empty().then_some(())
+    })
     .await;
 }
 

@@ -67,6 +67,13 @@ pub enum Command {
         #[arg(long, value_name = "NUMBER")]
         event: Option<u64>,
     },
+    /// Resume a webhook that a restore or recovery has paused
+    ///
+    /// The webhook receives the events that have occurred in the meantime.
+    Resume {
+        /// Webhook name
+        name: String,
+    },
     /// Delete a webhook
     Remove {
         /// Webhook name
@@ -186,11 +193,31 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                 format!("redelivering events to webhook {name}, starting at event {from}\n")
             })
         }
+        Command::Resume { name } => resume(&client, &name, format).await,
         Command::Remove { name } => {
             let changed: Changed = client.call(Method::DELETE, &path(&name)?).await?;
             format.show(&changed, |_| format!("removed webhook {name}\n"))
         }
     }
+}
+
+/// Ends a pause with a replay from the webhook's position, or from the oldest stored event.
+async fn resume(client: &Client, name: &str, format: Format) -> Result<(), Failure> {
+    let path = path(name)?;
+    let webhook: Webhook = client.get(&path).await?;
+    if !webhook.is_paused {
+        return format.show(&webhook, |_| format!("webhook {name} is not paused\n"));
+    }
+    let list: Webhooks = client.get("/api/v1/webhooks").await?;
+    let from = webhook.next_event.max(list.first_event);
+    let replay = format!("{path}/replay");
+    let _: Changed = client
+        .send(Method::POST, &replay, &WebhookReplay { from })
+        .await?;
+    let resumed: Webhook = client.get(&path).await?;
+    format.show(&resumed, |_| {
+        format!("resumed webhook {name} at event {from}\n")
+    })
 }
 
 /// Asks the server to send one event, and fails unless the receiver accepts it.
@@ -239,6 +266,7 @@ fn render(list: &Webhooks) -> String {
         // This includes events that the webhook's prefix and event types filter out.
         let behind = list.next_event.saturating_sub(webhook.next_event);
         match webhook.trouble.as_ref().map(|failure| failure.tries) {
+            None if webhook.is_paused => format!("paused (pending events: up to {behind})"),
             None => "ok".to_owned(),
             Some(tries) => format!("failing (attempts: {tries}, pending events: up to {behind})"),
         }

@@ -12,9 +12,11 @@ use bytes::Bytes;
 use reqwest::{Method, StatusCode};
 use tokio::task::JoinSet;
 
+use crate::harness::admin::put_policy;
 use crate::harness::client::{Image, random_bytes};
 use crate::harness::cluster::{ADMIN_PASSWORD, Cluster};
 use crate::harness::commands::{expect_success, json, output_text, run_async};
+use crate::harness::recovery::give_up_lost_regions;
 use crate::harness::wait::eventually;
 
 const REPOSITORY: &str = "team/app";
@@ -131,7 +133,30 @@ async fn backup_under_load_restores_acknowledged_images() {
     assert_eq!(restored["images"]["incomplete"], 0, "{restored}");
     let list = restored["images"]["list"].as_str().unwrap();
     let list = std::fs::read_to_string(list).unwrap();
+    assert_eq!(
+        restored["awaited_regions"],
+        serde_json::json!(["r1", "r2", "r3"])
+    );
     cluster.run(region);
+
+    // `ack=2` still applies, until the operator accepts one replica.
+    let client = cluster.client(region);
+    let status = eventually("the restored region leads", TIMEOUT, || async {
+        let status = cluster.status(region).await?;
+        status["leader"].is_string().then_some(status)
+    })
+    .await;
+    assert_eq!(status["healthy"], false, "{status}");
+    assert!(
+        status["reasons"].to_string().contains("on-unmet=accept"),
+        "{status}"
+    );
+    let held = client.push(REPOSITORY, "held", &Image::small("held")).await;
+    assert_eq!(held.unwrap(), 503);
+    put_policy(&client, "team", serde_json::json!({"on-unmet": "accept"})).await;
+    push_one(&cluster, region, "accepted").await;
+    put_policy(&client, "team", serde_json::json!({"on-unmet": "hold"})).await;
+    give_up_lost_regions(&cluster, region).await;
     wait_until_writable(&cluster, region).await;
     for (tag, image) in &images {
         let line = format!("complete {REPOSITORY}@{} {tag}", image.digest);

@@ -12,8 +12,8 @@ use crate::harness::client::Image;
 use crate::harness::cluster::Cluster;
 use crate::harness::commands::{command, expect_success, output_text, roadstead};
 use crate::harness::recovery::{
-    RECOVERY_TIMEOUT, REPOSITORY, apply, collect, image, path_str, plan, recover, report_line,
-    wait_until_writable,
+    RECOVERY_TIMEOUT, REPOSITORY, apply, collect, give_up_lost_regions, image, path_str, plan,
+    recover, report_line, wait_until_writable,
 };
 use crate::harness::wait::eventually;
 
@@ -53,7 +53,10 @@ async fn recovery_accounts_for_every_image_and_fences_lost_nodes() {
     let applied = expect_success(&apply(&cluster, &dir, survivor).await);
     let list = applied["images"]["list"].as_str().unwrap();
     let list = std::fs::read_to_string(list).unwrap();
+    let awaited = applied["awaited_regions"].as_array().unwrap();
+    assert_eq!(awaited.len(), 2, "{applied}");
     cluster.run(survivor);
+    give_up_lost_regions(&cluster, survivor).await;
     wait_until_writable(&cluster, survivor).await;
     println!(
         "writable {:?} after recover collect began",
@@ -130,7 +133,7 @@ async fn newest_survivor_leads_recovery_and_others_adopt_blobs() {
     let behind = collect(&cluster, 4, "behind").await;
     let from = [behind.as_path(), newest.as_path()];
     let (dir, planned) = plan(&cluster, &from, "r1,r2,r3", "plan").await;
-    let warning = "the cluster will await r5; pushes to * wait";
+    let warning = "the cluster will await r1, r2, r3, r5; pushes to * wait";
     assert!(
         output_text(&planned).contains(warning),
         "{}",
@@ -152,6 +155,11 @@ async fn newest_survivor_leads_recovery_and_others_adopt_blobs() {
         })
         .await;
     };
+    assert_eq!(
+        first["awaited_regions"],
+        serde_json::json!(["r1", "r2", "r3", "r5"])
+    );
+    give_up_lost_regions(&cluster, 3).await;
     awaits_only_the_survivor(&cluster).await;
     assert_rejected(
         &roadstead(&cluster, &["region", "cancel-add", "r5"]),
@@ -167,12 +175,13 @@ async fn newest_survivor_leads_recovery_and_others_adopt_blobs() {
     let data_dir = cluster.data_dir(3);
     let again = recover(&["--lost", "r6", "--yes", "--data-dir", path_str(&data_dir)]).await;
     assert!(
-        output_text(&again).contains("will await r5"),
+        output_text(&again).contains("will await r5, r6"),
         "{}",
         output_text(&again)
     );
     let first = expect_success(&again);
     cluster.run(3);
+    give_up_lost_regions(&cluster, 3).await;
     awaits_only_the_survivor(&cluster).await;
     cluster.run(4);
     cluster.wait_members(&[3, 4], RECOVERY_TIMEOUT).await;

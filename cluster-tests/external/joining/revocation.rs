@@ -78,6 +78,9 @@ async fn restored_node_yields_to_a_quorum_that_lists_its_address() {
     // The last two arguments are the old join token.
     machines.start(2, &commands[2][..commands[2].len() - 2]);
     machines.wait_voters(2, 1).await;
+    for region in ["r1", "r2"] {
+        machines.must(2, &["region", "cancel-add", region, "--data-dir", &dir]);
+    }
 
     machines.start(0, &commands[0]);
     let status = eventually("the leftover node is reported", TIMEOUT, || async {

@@ -161,8 +161,7 @@ impl Site {
         }
         self.fleet.list(&[0, 1, 2]);
         self.fleet.start(i);
-        self.until(i, "status --wait-healthy --timeout 20s", "")
-            .await;
+        self.until(i, "status", "awaits its replacement").await;
         self.assert_pullable(i, self.images.len()).await;
         self.until(
             i,
@@ -197,8 +196,7 @@ impl Site {
         self.restore(i, is_key_lost).await;
         self.fleet.start(i);
         if is_key_lost {
-            self.until(i, "status --wait-healthy --timeout 20s", "")
-                .await;
+            self.until(i, "status", "awaits its replacement").await;
             others.into_iter().for_each(|i| self.fleet.start(i));
         }
         self.assert_yields(i).await;

@@ -7,6 +7,7 @@ use serde_json::Value;
 use super::site::{Layout, REPLICATED, SINGLE_COPY, Site, TIMEOUT};
 use crate::harness::cluster::ROADSTEAD;
 use crate::harness::commands::{expect_success, run_async};
+use crate::harness::recovery::give_up_lost_regions;
 use crate::harness::wait::eventually;
 
 /// Starts a site in which r2 stores the only copy of an image.
@@ -129,6 +130,7 @@ pub async fn recover_from(site: &mut Site, survivors: &[usize], lost: &str) {
         assert!(report.contains(expected), "{report}");
     }
     site.cluster.run(first[0]);
+    give_up_lost_regions(&site.cluster, first[0]).await;
     if site.layout != Layout::Disk {
         reclaim_on_conflict(site, first[0], &plan["new_lineage"]).await;
     }
@@ -210,6 +212,7 @@ pub async fn restore(layout: Layout) -> Site {
     site.prefix_suffix = "-restored";
     let first = back_up_and_restore(&mut site, "").await;
     site.cluster.run(first);
+    give_up_lost_regions(&site.cluster, first).await;
     site.wait_healthy().await;
     site.add_standbys("r2", &[]).await;
     site.add_region("r1").await;

@@ -24,6 +24,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::webhook::{RequestBody, Webhook};
 use crate::state::View;
+use crate::state::machine::members::lineage::is_webhook_paused;
 use crate::util::audit::Outcome;
 
 const WEBHOOK_PATH: &str = "/api/v1/webhooks/{name}";
@@ -50,6 +51,7 @@ pub fn routes() -> Vec<Route> {
             .errors(&[404]),
         Route::put(WEBHOOK_PATH, set, Access::GlobalAdmin("webhook-set"))
             .summary("Add or update a webhook")
+            .adds("webhook", |view, name| Ok(view.webhook(name)?.is_some()))
             .response::<types::Webhook>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
             .body::<WebhookRequest>()
@@ -100,6 +102,7 @@ fn describe_webhook(view: &View, webhook: Webhook) -> io::Result<types::Webhook>
     let settings = webhook.settings;
     Ok(types::Webhook {
         rejected_events: view.rejected_events(&webhook.name)?.len(),
+        is_paused: is_webhook_paused(&settings),
         name: webhook.name,
         url: settings.url,
         prefix: settings.prefix,

@@ -14,7 +14,7 @@ use rustix::fs::Mode;
 use rustix::process::umask;
 use tokio::sync::oneshot;
 
-use crate::cli::backup::report::render_images;
+use crate::cli::backup::report::{render_images, render_precautions};
 use crate::cli::backup::restore::{unless_interrupted, with_data_dir};
 use crate::cli::backup::salvage;
 use crate::cli::connection::Connection;
@@ -265,9 +265,10 @@ async fn run_alone(args: &Args, data_dir: &Path, format: Format) -> Result<(), F
             format!(
                 "{} is recovered\nto undo this: roadstead recover reinstate {old_lineage:.8} \
                  --data-dir {}\nnext: start the node as before, then new nodes for the lost \
-                 regions\ngarbage collection is paused until you run `roadstead gc resume`\n",
+                 regions\n{}",
                 report.applied.region,
-                quoted(data_dir)
+                quoted(data_dir),
+                render_precautions(&report.applied.precautions)
             )
         },
     )
@@ -351,9 +352,10 @@ fn render_applied(AppliedReport { applied, role }: &AppliedReport, data_dir: &Pa
     let kept = applied.kept.join(", ");
     match &applied.images {
         Some(list) => format!(
-            "{region} is the first region of lineage {}; its previous state is saved in {kept}\n{}next: start the node as before: roadstead serve --region {region} --data-dir {dir} …\ngarbage collection is paused until you run `roadstead gc resume`\n",
+            "{region} is the first region of lineage {}; its previous state is saved in {kept}\n{}next: start the node as before: roadstead serve --region {region} --data-dir {dir} …\n{}",
             applied.lineage,
             render_images(list),
+            render_precautions(&applied.precautions),
         ),
         None => format!(
             "{region} is ready to join lineage {}; its previous state is saved in {kept}\nnext: {}\n",

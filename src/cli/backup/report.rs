@@ -2,6 +2,7 @@
 
 use crate::cli::output::{Failure, error_chain};
 use crate::node::backup::{Error, ImageList};
+use crate::state::query::Precautions;
 
 /// The maximum number of digests that a report lists individually.
 const MAX_LISTED_DIGESTS: usize = 10;
@@ -45,4 +46,27 @@ pub fn render_images(images: &ImageList) -> String {
         text += &format!("{line}\n");
     }
     text
+}
+
+/// Describes what a restored or recovered cluster waits for, and the command that ends each wait.
+pub fn render_precautions(precautions: &Precautions) -> String {
+    let mut text = String::new();
+    if !precautions.awaited_regions.is_empty() {
+        text += &format!(
+            "`ack` still counts {}, so pushes that need them fail until enough regions have joined\n  \
+             to accept pushes with one replica meanwhile: roadstead policy set '*' on-unmet=accept\n  \
+             to give up a region that will not return: roadstead region cancel-add REGION\n",
+            precautions.awaited_regions.join(", ")
+        );
+    }
+    for name in &precautions.paused_rules {
+        text += &format!(
+            "replication rule {name} is paused until you run `roadstead replication set {name} --paused=false`\n"
+        );
+    }
+    for name in &precautions.paused_webhooks {
+        text +=
+            &format!("webhook {name} is paused until you run `roadstead webhook resume {name}`\n");
+    }
+    text + "garbage collection is paused until you run `roadstead gc resume`\n"
 }

@@ -2,7 +2,7 @@
 
 use std::path::Path;
 
-use crate::cli::backup::report::render_images;
+use crate::cli::backup::report::{render_images, render_precautions};
 use crate::cli::backup::restore::with_data_dir;
 use crate::cli::output::{Failure, Format};
 use crate::node::backup::recover::salvage::{Report, salvage};
@@ -48,8 +48,9 @@ fn render(report: &Report) -> String {
     }
     if let Some(kept) = &report.kept {
         text += &format!(
-            "{} is salvaged; the damaged store is saved in {kept}\nnext: start the node as before, and push the lost images again\ngarbage collection is paused until you run `roadstead gc resume`\n",
-            report.region
+            "{} is salvaged; the damaged store is saved in {kept}\nnext: start the node as before, and push the lost images again\n{}",
+            report.region,
+            render_precautions(&report.precautions)
         );
     }
     text

@@ -60,9 +60,9 @@ pub(crate) struct Options<'a> {
     pub lost_credentials: Option<&'a mut Vec<String>>,
     pub restored_at_ms: Option<u64>,
     pub restored_backup: Option<pb::RecordBackup>,
-    /// The other regions with a surviving node, which the new lineage awaits.
+    /// The other regions with a surviving node.
     pub survivors: BTreeSet<String>,
-    /// The regions that are declared lost. Other survivors of an earlier recovery are still awaited,
+    /// The regions that are declared lost. Other survivors of an earlier recovery remain survivors,
     /// except after a restore.
     pub lost_regions: BTreeSet<String>,
 }
@@ -90,6 +90,8 @@ pub(crate) async fn begin_with(
     }
     forget_other_nodes(&tree, plan.founder.node)?;
     renumber_events(&tree)?;
+    let is_restore = options.restored_at_ms.is_some();
+    tree.apply(lineage::pause_webhooks(&Pending::new(&tree), is_restore)?)?;
     if let Some(lost) = options.lost_credentials {
         *lost = salvage::change(&tree, |apply| apply.discard_secrets())?;
     }
@@ -107,12 +109,13 @@ pub(crate) async fn begin_with(
         )?)?;
     }
     let mut survivors = options.survivors;
-    if options.restored_at_ms.is_none() {
+    if !is_restore {
         survivors.extend(&View::new(tree.clone()).awaited_survivors()? - &options.lost_regions);
     }
     tree.apply(lineage::remember_regions(
         &Pending::new(&tree),
         plan.founder.node,
+        &plan.founder.place.region,
         &survivors,
     )?)?;
     let log_id = apply_new_lineage(&tree, &plan)?;

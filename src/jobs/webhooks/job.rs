@@ -15,6 +15,7 @@ use crate::jobs::webhooks::sender;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::webhook::{Kind, Webhook};
+use crate::state::machine::members::lineage::is_webhook_paused;
 use crate::util::tasks::Tasks;
 
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
@@ -91,7 +92,10 @@ impl Webhooks {
     fn update_senders(&mut self, webhooks: &[Webhook]) {
         self.senders
             .retain(|index, _| webhooks.iter().any(|hook| hook.settings.index == *index));
-        for webhook in webhooks {
+        for webhook in webhooks
+            .iter()
+            .filter(|it| !is_webhook_paused(&it.settings))
+        {
             self.senders
                 .entry(webhook.settings.index)
                 .or_insert_with(|| sender::spawn(&self.metadata, &self.tasks, webhook.clone()));

@@ -36,6 +36,7 @@ use crate::node::backup::{data_dir, images, inventory, snapshot};
 use crate::node::directory::link_blob_dir;
 use crate::state::COMMAND_VERSION;
 use crate::state::machine::secrets::LOST_CA;
+use crate::state::query::Precautions;
 use crate::util::clock::wall_ms;
 use crate::util::keyring::Keyring;
 use crate::util::telemetry::Metrics;
@@ -67,6 +68,8 @@ pub struct Restored {
     /// The digests of corrupt blobs, which were skipped.
     pub bad: Vec<String>,
     pub images: ImageList,
+    #[serde(flatten)]
+    pub precautions: Precautions,
 }
 
 /// The keys for the secrets in a backup.
@@ -181,6 +184,8 @@ pub(crate) async fn restore(
     let images = images::list(&view, &data_dir.join("images.list"), |digest, _| {
         Ok(restored.contains(digest))
     })?;
+    let precautions = view.precautions();
+    let precautions = precautions.map_err(Error::io("read", &staging_dir))?;
     drop(view);
     kv.close().await.map_err(Error::io("close", &staging_dir))?;
     data_dir::rename(&staging_dir, &data_dir.join("meta"))?;
@@ -195,6 +200,7 @@ pub(crate) async fn restore(
         bytes: copied.bytes,
         bad: copied.corrupt,
         images,
+        precautions,
     };
     Ok((restored, lost))
 }

@@ -18,7 +18,7 @@ pub(crate) mod deletion;
 pub(crate) mod extension;
 pub(crate) mod hash;
 pub(crate) mod images;
-mod integrations;
+pub(crate) mod integrations;
 pub(crate) mod members;
 pub(crate) mod placement;
 pub(crate) mod reads;

@@ -34,6 +34,7 @@ pub(crate) use images::search::{ManifestLocation, SearchQuery};
 pub(crate) use images::sync_ledger::SyncPeer;
 pub(crate) use integrations::scans::ScanResult;
 pub(crate) use integrations::upstreams::CachedImage;
+pub(crate) use members::precautions::Precautions;
 pub(crate) use placement::blobs::{Blob, Holder};
 pub(crate) use placement::lost::{Absence, LostBlobs};
 pub(crate) use placement::policies::AckPolicy;

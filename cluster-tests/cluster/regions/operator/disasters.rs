@@ -7,7 +7,7 @@ use rand::RngExt;
 
 use super::site::{Site, TIMEOUT, offline};
 use crate::harness::commands::{expect_success, output_text};
-use crate::harness::recovery::{apply, collect, plan};
+use crate::harness::recovery::{apply, collect, give_up_lost_regions, plan};
 use crate::harness::wait::eventually;
 
 impl Site {
@@ -108,6 +108,7 @@ impl Site {
             output_text(&output)
         );
         self.start_new_lineage(machine).await;
+        give_up_lost_regions(&self.cluster, machine).await;
         (self.members, self.before_recovery) = (vec![machine], None);
         self.settle().await;
 
@@ -159,6 +160,7 @@ impl Site {
         expect_success(&planned);
         expect_success(&apply(&self.cluster, &dir, survivor).await);
         self.start_new_lineage(survivor).await;
+        give_up_lost_regions(&self.cluster, survivor).await;
         (self.members, self.before_recovery) = (vec![survivor], Some((lineage, members)));
         self.settle().await;
 

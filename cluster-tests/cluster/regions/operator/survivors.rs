@@ -8,7 +8,7 @@ use super::membership::MAX_MEMBERS;
 use super::site::{Site, TIMEOUT};
 use crate::harness::client::Image;
 use crate::harness::commands::{expect_success, output_text, run_async};
-use crate::harness::recovery::{apply, collect, plan};
+use crate::harness::recovery::{apply, collect, give_up_lost_regions, plan};
 use crate::harness::wait::eventually;
 
 /// The commands that hints offer as a choice between a guarantee and availability, or between roles.
@@ -99,6 +99,7 @@ impl Site {
             expect_success(&apply(&self.cluster, &dir, machine).await);
         }
         self.start_new_lineage(first).await;
+        give_up_lost_regions(&self.cluster, first).await;
         (self.members, self.before_recovery) = (vec![first], None);
         self.wait_for_inventories(first).await;
         let (is_healthy, status) = self.read("status --check").await;

@@ -107,9 +107,11 @@ impl Kind for ReplicationSpec {
         } else {
             old.password.as_str()
         };
-        // A restore pauses such a rule, and an unattended `apply` must not undo that.
+        // An unattended `apply` must not undo the pause of a restore, or resume a rule that overwrites.
+        let paused_by_restore = object.context.view.rules_paused_by_restore()?;
         let is_export = direction == ReplicationDirection::Export;
-        let stays_paused = old.paused && is_export && self.overwrite;
+        let stays_paused = old.paused && is_export && self.overwrite
+            || paused_by_restore.iter().any(|name| name == object.name);
         let settings = pb::ReplicationSettings {
             is_export,
             address,

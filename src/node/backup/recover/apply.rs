@@ -36,6 +36,7 @@ use crate::node::backup::recover::plan::{Plan, Survivor, plan_warnings};
 use crate::node::backup::recover::probe::responding_members;
 use crate::node::backup::recover::rejoin;
 use crate::node::backup::{data_dir, images};
+use crate::state::query::Precautions;
 
 /// Receives the plan, its warnings and the image report, and returns whether to continue.
 pub(crate) type Confirm<'a> =
@@ -59,6 +60,9 @@ pub struct Applied {
     pub kept: Vec<String>,
     /// The image report, based on the blobs of all survivors. Set only on the first node.
     pub images: Option<ImageList>,
+    /// Empty, except on the first node.
+    #[serde(flatten)]
+    pub precautions: Precautions,
 }
 
 /// Applies the plan in `dir` to `data_dir`, and also returns the node's role in the new lineage.
@@ -100,7 +104,8 @@ pub(crate) async fn apply(
         return Ok((other, role));
     }
     check_unchanged(&plan.first, &plan, &local)?;
-    let images = build_new_lineage(dir, data_dir, &plan, &local, offline_store).await?;
+    let (images, precautions) =
+        build_new_lineage(dir, data_dir, &plan, &local, offline_store).await?;
     if !confirm(&plan, &plan_warnings(dir), &images).await {
         return Err(refused(
             "the recovery was not confirmed",
@@ -115,6 +120,7 @@ pub(crate) async fn apply(
         is_first: true,
         kept,
         images: Some(images),
+        precautions,
         ..base_result(&local, &plan)
     };
     Ok((first, Role::Voter))
@@ -144,6 +150,7 @@ fn base_result(local: &OfflineNode, plan: &Plan) -> Applied {
         lineage: plan.new_lineage.clone(),
         kept: Vec::new(),
         images: None,
+        precautions: Precautions::default(),
     }
 }
 
@@ -184,7 +191,7 @@ async fn build_new_lineage(
     plan: &Plan,
     local: &OfflineNode,
     offline_store: OfflineStore,
-) -> Result<ImageList, Error> {
+) -> Result<(ImageList, Precautions), Error> {
     let snapshot = verify_snapshot(dir, &plan.metadata)?;
     let staging_dir = data_dir.join("meta.part");
     let kv = data_dir::create_store(&staging_dir).await?;
@@ -226,13 +233,15 @@ async fn build_new_lineage(
         let is_local = std::fs::metadata(local_path).is_ok_and(|file| file.len() == size);
         Ok(is_local || surviving_blobs.contains(&(digest.clone(), size)))
     })?;
+    let precautions = view.precautions();
+    let precautions = precautions.map_err(Error::io("read", &staging_dir))?;
     drop(view);
     kv.close().await.map_err(Error::io("close", &staging_dir))?;
     offline_store
         .close()
         .await
         .map_err(Error::io("close", data_dir))?;
-    Ok(images)
+    Ok((images, precautions))
 }
 
 /// Reads the digest and size of every blob that some survivor has.

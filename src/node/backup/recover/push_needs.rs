@@ -7,7 +7,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::conditions::abridged;
 use crate::state::View;
-use crate::state::machine::version::VERSION_WITH_AWAITED_REGIONS;
 
 /// The file with the [`PushNeeds`] of a collected state. Releases up to 0.6.0 do not write it.
 pub(super) const PUSH_NEEDS_FILE: &str = "push-needs.json";
@@ -15,8 +14,6 @@ pub(super) const PUSH_NEEDS_FILE: &str = "push-needs.json";
 /// The regions that the pushes of a cluster need.
 #[derive(Serialize, Deserialize)]
 pub(super) struct PushNeeds {
-    /// Whether the cluster version can await a region.
-    can_await: bool,
     /// The survivors of an earlier recovery that have not rejoined yet.
     pub awaited: BTreeSet<String>,
     /// The requirement of each prefix that has its own.
@@ -47,30 +44,21 @@ impl PushNeeds {
             prefixes.insert(policy.prefix.as_str().to_owned(), need);
         }
         Ok(PushNeeds {
-            can_await: view.supports(VERSION_WITH_AWAITED_REGIONS)?,
             awaited: view.awaited_survivors()?,
             prefixes,
         })
     }
 
-    /// Describes the time in which only region `first` runs, and the `awaited` ones have yet to rejoin.
-    pub fn warning(&self, first: &str, awaited: &BTreeSet<String>) -> Option<String> {
-        let names = Vec::from_iter(awaited.iter().map(String::as_str)).join(", ");
-        if awaited.is_empty() {
-            return None;
-        } else if !self.can_await {
-            return Some(format!(
-                "the upgrade is not finalized, so the cluster will not await {names}; until they \
-                 rejoin, pushes are acknowledged with fewer replicas, and `status` calls their \
-                 blobs lost; delete no incomplete image in that time"
-            ));
-        }
+    /// Describes the time in which only region `first` runs. The `survivors` and the lost regions
+    /// that counted toward `ack` have yet to join.
+    pub fn warning(&self, first: &str, survivors: &BTreeSet<String>) -> Option<String> {
+        let counted = self.prefixes.values().flat_map(|need| &need.allowed);
+        let mut awaited = BTreeSet::from_iter(counted.chain(survivors).map(String::as_str));
+        awaited.remove(first);
+        awaited.first()?;
+        let names = Vec::from_iter(awaited).join(", ");
         let waits = |need: &Need| {
-            let running = usize::from(need.allowed.contains(first));
-            running
-                < need
-                    .ack
-                    .min(running + need.allowed.intersection(awaited).count())
+            usize::from(need.allowed.contains(first)) < need.ack.min(need.allowed.len())
         };
         let waiting = self.prefixes.iter().filter(|(_, need)| waits(need));
         let pushes = match abridged(&Vec::from_iter(waiting.map(|(it, _)| it.as_str()))) {
@@ -88,7 +76,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn pushes_wait_only_for_regions_that_will_return() {
+    fn pushes_wait_for_survivors_and_lost_regions() {
         let names = |text: &str| BTreeSet::from_iter(text.split_whitespace().map(str::to_owned));
         let prefixes = [
             ("*", 2, "r1 r2 r3"),
@@ -101,19 +89,19 @@ mod tests {
             (prefix.to_owned(), Need { ack, allowed })
         });
         let mut needs = PushNeeds {
-            can_await: true,
             awaited: BTreeSet::new(),
             prefixes: prefixes.into(),
         };
-        assert_eq!(needs.warning("r1", &names("")), None);
         assert_eq!(
             needs.warning("r1", &names("r2")).unwrap(),
-            "the cluster will await r2; pushes to *, elsewhere wait until enough of them have rejoined"
+            "the cluster will await r2, r3; pushes to *, elsewhere, lost wait until enough of them have rejoined"
         );
-        let witness = needs.warning("r1", &names("w")).unwrap();
-        assert!(witness.ends_with("no push waits for them"), "{witness}");
-        needs.can_await = false;
-        let unfinalized = needs.warning("r1", &names("r2")).unwrap();
-        assert!(unfinalized.contains("will not await r2"), "{unfinalized}");
+        needs.prefixes.retain(|prefix, _| prefix == "one");
+        assert_eq!(
+            needs.warning("r1", &names("w")).unwrap(),
+            "the cluster will await r2, w; no push waits for them"
+        );
+        needs.prefixes.clear();
+        assert_eq!(needs.warning("r1", &names("")), None);
     }
 }

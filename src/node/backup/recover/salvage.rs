@@ -26,6 +26,7 @@ use crate::node::backup::recover::probe;
 use crate::node::backup::{data_dir, images};
 use crate::state::keys;
 use crate::state::machine::salvage::LOST_AND_FOUND;
+use crate::state::query::Precautions;
 
 const DAMAGED_DIR: &str = "meta.damaged";
 
@@ -46,6 +47,8 @@ pub(crate) struct Report {
     /// The repository that holds them.
     pub orphans_in: &'static str,
     pub images: ImageList,
+    #[serde(flatten)]
+    pub precautions: Precautions,
     /// The path of the damaged store, once it has been replaced.
     pub kept: Option<String>,
 }
@@ -188,6 +191,7 @@ async fn build(
     if replace && !has_ca && certificates.has_key() {
         data_dir::create_ca(data_dir, &cluster, node, &region)?;
     }
+    let precautions = view.precautions().map_err(Error::io("read", staging))?;
     drop(view);
     kv.close().await.map_err(Error::io("close", staging))?;
     Ok(Report {
@@ -203,6 +207,7 @@ async fn build(
         orphans,
         orphans_in: LOST_AND_FOUND,
         images,
+        precautions,
         kept: None,
     })
 }

@@ -9,9 +9,11 @@
 //!
 //! The API validates filters and schedules, because their parsers can differ between releases.
 
+use std::collections::BTreeMap;
 use std::io;
 
 use prost::Message;
+use serde::{Deserialize, Serialize};
 
 use crate::db::decode::decode;
 use crate::model::proto::state::v1 as pb;
@@ -23,6 +25,19 @@ use crate::state::machine::refusal::{self, invalid};
 const MAX_RULES: usize = 100;
 const MAX_SETTINGS_BYTES: usize = 64 << 10;
 const MAX_REPORT_BYTES: usize = 128 << 10;
+
+/// The rules that the last restore or recovery paused, each with the end of its last run. Stored as
+/// JSON. No log command changes it, so that every release reaches the same state.
+#[derive(Default, Serialize, Deserialize)]
+pub(crate) struct PausedRules(BTreeMap<String, u64>);
+
+impl PausedRules {
+    /// Returns whether the rule is still paused for that reason: it has completed no run since.
+    pub fn covers(&self, name: &str, record: &pb::ReplicationRuleRecord) -> bool {
+        record.settings.as_ref().is_some_and(|it| it.paused)
+            && self.0.get(name) == Some(&record.finished_at_ms)
+    }
+}
 
 impl Apply<'_> {
     /// Stores a rule's settings. A change cancels the current run, and requests a new one unless
@@ -113,21 +128,26 @@ impl Apply<'_> {
         })
     }
 
-    /// Pauses the export rules that overwrite tags, and cancels their runs. After a restore or
-    /// recovery, they would replace the remote's tags with older images.
-    pub(crate) fn pause_overwriting_exports(&mut self) -> io::Result<()> {
+    /// Pauses every rule, and cancels its runs. After a restore or recovery, a rule would copy images
+    /// that have since been replaced or deleted.
+    pub(crate) fn pause_replication_rules(&mut self) -> io::Result<()> {
+        let earlier = self.tx.json(keys::RULES_PAUSED_BY_RESTORE)?;
+        let earlier: PausedRules = earlier.unwrap_or_default();
+        let mut paused = PausedRules::default();
         for (key, value) in self.tx.scan(keys::REPLICATION_RULES)? {
+            let name = String::from_utf8_lossy(&key[keys::REPLICATION_RULES.len()..]).into_owned();
             let mut record: pb::ReplicationRuleRecord = decode("replication rule", &value)?;
-            let settings = record.settings.get_or_insert_default();
-            if settings.is_export && settings.overwrite {
-                settings.paused = true;
-                record.run = None;
-                record.requested_at_ms = 0;
-                record.revision = self.index;
-                self.tx.put_message(key, &record);
+            if earlier.covers(&name, &record) || !record.settings.get_or_insert_default().paused {
+                paused.0.insert(name, record.finished_at_ms);
             }
+            record.settings.get_or_insert_default().paused = true;
+            record.run = None;
+            record.requested_at_ms = 0;
+            record.revision = self.index;
+            self.tx.put_message(key, &record);
         }
-        Ok(())
+        self.tx
+            .put_json(keys::RULES_PAUSED_BY_RESTORE.to_vec(), &paused)
     }
 
     /// Updates a rule if it exists and, if `revision` is given, still has that revision.

@@ -17,16 +17,14 @@ use crate::db::decode::{decode, invalid};
 use crate::db::kv::batch::Batch;
 use crate::model::lineage::{Origin, RestoreRecord};
 use crate::model::proto::state::v1 as pb;
-use crate::model::topology::{NodeId, Role};
+use crate::model::topology::{NodeId, RegionName, Role};
 use crate::state::keys;
 use crate::state::machine::context::Apply;
 use crate::state::machine::extension::{ExpectedRegion, RegionSettings};
 use crate::state::machine::members::cluster::set_backup_times;
+use crate::state::machine::placement::placements::data_regions;
 use crate::state::machine::transaction::Pending;
 use crate::state::machine::version::VERSION_WITH_BACKUP_RECORDS;
-use crate::state::machine::version::{
-    VERSION_WITH_AWAITED_REGIONS, VERSION_WITH_REGION_REPLACEMENT,
-};
 
 /// The maximum number of holder records or webhook events that one step processes.
 const BATCH_SIZE: usize = 1000;
@@ -35,6 +33,9 @@ const BATCH_SIZE: usize = 1000;
 const MAX_CLOCK_EVENT_NUMBER: u64 = 1 << 52;
 /// How many event numbers to skip if the clock is behind the stored numbers.
 const FALLBACK_EVENT_JUMP: u64 = 1 << 32;
+/// The `replay` of a paused webhook, which is the index of no log entry. In every release, an update
+/// of the webhook keeps it, and a replay request replaces it.
+const PAUSED_REPLAY: u64 = u64::MAX;
 
 /// The parameters of a new lineage.
 pub struct NewLineage {
@@ -134,6 +135,27 @@ pub(crate) fn renumber_events(before: &Pending, first: u64) -> io::Result<Option
     apply.tx.finish().map(Some)
 }
 
+/// Returns whether a restore or recovery has paused the webhook. A replay request resumes it.
+pub(crate) fn is_webhook_paused(webhook: &pb::WebhookRecord) -> bool {
+    webhook.replay == PAUSED_REPLAY
+}
+
+/// Returns the batch that pauses every webhook. After a restore, each one also skips the stored
+/// events, because the old cluster went on to deliver them.
+pub(crate) fn pause_webhooks(before: &Pending, is_restore: bool) -> io::Result<Batch> {
+    let mut apply = Apply::new(before, 0);
+    for (key, record) in apply.tx.scan(keys::WEBHOOKS)? {
+        let mut webhook: pb::WebhookRecord = decode("webhook", &record)?;
+        webhook.replay = PAUSED_REPLAY;
+        webhook.trouble = None;
+        if is_restore {
+            webhook.next = apply.event_range()?.next;
+        }
+        apply.tx.put_message(key, &webhook);
+    }
+    apply.tx.finish()
+}
+
 /// Returns the batch that records a restore into `lineage`. Call it before [`begin`] removes the members.
 pub(crate) fn record_restore(before: &Pending, lineage: &str, at_ms: u64) -> io::Result<Batch> {
     let mut apply = Apply::new(before, 0);
@@ -166,34 +188,43 @@ pub(crate) fn record_restored_backup(
     apply.tx.finish()
 }
 
-/// Returns the batch with which each region rejoins with its role and settings, and with which the
-/// `survivors` are awaited until then. Call it before [`begin`] removes the members.
+/// Returns the batch with which each region rejoins with its role and settings. Until then, the
+/// `survivors` and every region that counted toward `ack` are awaited, so that pushes need as many
+/// replicas as before. Call it before [`begin`] removes the members.
 pub(crate) fn remember_regions(
     before: &Pending,
     founder: NodeId,
+    founder_region: &RegionName,
     survivors: &BTreeSet<String>,
 ) -> io::Result<Batch> {
     let mut apply = Apply::new(before, 0);
-    let (nodes, mut awaited) = (apply.nodes()?, apply.awaited_settings()?);
-    // A region that awaited its replacement leaves like any other that is down.
-    awaited.retain(|region, _| survivors.contains(region));
-    // Nodes of an earlier release can still join, and would ignore records that they do not know.
-    let keeps_settings = apply.supports(VERSION_WITH_REGION_REPLACEMENT)?;
-    let can_await = apply.supports(VERSION_WITH_AWAITED_REGIONS)?;
-    for node in nodes.iter().filter(|it| keeps_settings && it.id != founder) {
-        let region = node.region.as_str();
-        let is_survivor = survivors.contains(region);
-        if node.target_role() == Role::Standby || node.removing > 0 && !is_survivor {
-            continue;
+    let nodes = apply.nodes()?;
+    let mut regions = apply.awaited_settings()?;
+    let mut counted = data_regions(&apply.awaited_nodes()?, None, true);
+    for node in nodes.iter().filter(|it| it.target_role() != Role::Standby) {
+        if node.keeps_blobs() && !node.is_remote() && node.boot > 0 && node.removing == 0 {
+            counted.insert(node.region.clone());
         }
-        let settings = RegionSettings::of(node, &nodes);
+        let region = node.region.as_str();
+        if node.id != founder && (node.removing == 0 || survivors.contains(region)) {
+            regions.insert(region.to_owned(), RegionSettings::of(node, &nodes));
+        }
+    }
+    // A cluster with one data region needs no second one, even if it is restored under another name.
+    if counted.len() == 1 && !nodes.iter().any(|it| it.region == *founder_region) {
+        counted.clear();
+    }
+    let mut awaited = BTreeMap::new();
+    for (region, settings) in regions {
+        let is_survivor = survivors.contains(&region);
         let record = ExpectedRegion {
             settings,
             is_survivor,
         };
-        apply.tx.put_json(keys::expected_region(region), &record)?;
-        if is_survivor && can_await {
-            awaited.insert(region.to_owned(), settings);
+        apply.tx.put_json(keys::expected_region(&region), &record)?;
+        let counts = counted.iter().any(|it| it.as_str() == region);
+        if region != founder_region.as_str() && (is_survivor || counts) {
+            awaited.insert(region, settings);
         }
     }
     if awaited.is_empty() {
@@ -217,7 +248,7 @@ pub fn begin(before: &Pending, new_lineage: &NewLineage) -> io::Result<Batch> {
     cluster.collection_pause = Some(new_lineage.pause.clone());
     apply.tx.put_message(keys::CLUSTER.to_vec(), &cluster);
     apply.reset_pull_coverage();
-    apply.pause_overwriting_exports()?;
+    apply.pause_replication_rules()?;
     // The block of a name that was removed and added again has no effect only while it is a member.
     for member in apply.nodes()? {
         if member.removing == 0 && member.target_role() != Role::Standby {

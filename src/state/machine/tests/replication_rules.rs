@@ -112,7 +112,7 @@ fn change_restarts_the_run_and_pause_cancels_it() {
 }
 
 #[test]
-fn new_lineage_pauses_only_exports_that_overwrite() {
+fn new_lineage_pauses_every_rule_until_it_is_resumed() {
     for (is_export, overwrite) in [(true, true), (true, false), (false, true)] {
         let mut replica = Replica::new();
         let command = pb::PutReplicationRule {
@@ -127,14 +127,19 @@ fn new_lineage_pauses_only_exports_that_overwrite() {
         replica.propose(1, Body::PutReplicationRule(command));
         start(&mut replica, 1);
         replica.propose(1, request("a"));
-        let before = Pending::new(&replica.tree);
-        let mut apply = Apply::new(&before, 100);
-        apply.pause_overwriting_exports().unwrap();
-        replica.tree.apply(apply.tx.finish().unwrap()).unwrap();
-        let (after, is_paused) = (rule(&replica), is_export && overwrite);
-        assert_eq!(after.run.is_none(), is_paused);
-        assert_eq!(after.requested_at_ms == 0, is_paused);
-        assert_eq!(after.settings.unwrap().paused, is_paused);
+        // The second round restores a backup of the restored cluster.
+        for _ in 0..2 {
+            let before = Pending::new(&replica.tree);
+            let mut apply = Apply::new(&before, 100);
+            apply.pause_replication_rules().unwrap();
+            replica.tree.apply(apply.tx.finish().unwrap()).unwrap();
+            let after = rule(&replica);
+            assert!(after.run.is_none() && after.requested_at_ms == 0);
+            assert!(after.settings.unwrap().paused);
+            assert_eq!(replica.view().rules_paused_by_restore().unwrap(), ["a"]);
+        }
+        replica.propose(1, put("a", 60, false));
+        assert!(replica.view().rules_paused_by_restore().unwrap().is_empty());
     }
 }
 

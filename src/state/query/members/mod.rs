@@ -4,3 +4,4 @@ pub(super) mod buckets;
 pub(super) mod join_tokens;
 pub(super) mod maintenance;
 pub(super) mod nodes;
+pub(super) mod precautions;
