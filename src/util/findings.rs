@@ -112,7 +112,7 @@ impl WaitingNodes {
     }
 }
 
-/// The results of the queries whose cost grows with the number of accounts, blocks or secrets.
+/// The results of the queries whose cost grows with the number of accounts or secrets.
 pub(crate) struct Scan {
     pub at: Instant,
     /// The log index up to which the queries saw the state.
@@ -121,8 +121,6 @@ pub(crate) struct Scan {
     pub shared_expiries: Vec<Expiry>,
     /// The expiries that only this node knows.
     pub local_expiries: Vec<Expiry>,
-    /// The blocked IDs of images that are still served.
-    pub ineffective_blocks: Vec<String>,
     pub lost_credentials: Vec<String>,
     /// The local writes that record when each new expiry date was first seen. `None` deletes a key.
     pub unsaved_lifetimes: Vec<(Vec<u8>, Option<Vec<u8>>)>,

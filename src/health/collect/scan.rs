@@ -55,7 +55,6 @@ impl Sources {
             unsaved_lifetimes: expiries.unsaved_lifetimes()?,
             shared_expiries: expiries.shared,
             local_expiries: expiries.local,
-            ineffective_blocks: view.ineffective_blocks()?,
             lost_credentials: view.lost_credentials()?,
         })
     }
