@@ -98,7 +98,7 @@ async fn a_purged_build_leaves_nothing_and_a_shared_platform_stays() {
     assert!(exported.status.success(), "{}", output_text(&exported));
     let is_exported = |image: &Image| {
         layout
-            .join("blobs/sha256")
+            .join("app/blobs/sha256")
             .join(image.digest.hex())
             .exists()
     };
