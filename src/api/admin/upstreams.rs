@@ -357,7 +357,7 @@ mod tests {
     #[test]
     fn credentials_imply_a_login_unless_the_operator_chooses_otherwise() {
         let login = json!({"user": "ann", "password": "secret"});
-        let ecr = json!({"ecr": true, "ecr_region": "eu-west-1"});
+        let ecr = json!({"ecr": true, "registry": "123456789012.dkr.ecr.eu-west-1.amazonaws.com"});
         let lend = json!({"needs_login": false});
         let moved = json!({"address": "b.example", "user": "ann", "password": "secret"});
         let [limit, lift] = [json!({"allow": ["library/*"]}), json!({"allow": []})];
