@@ -112,9 +112,16 @@ async fn a_foreign_layer_that_the_source_stores_is_copied_or_keeps_the_upstream(
     let finished = admin(&cluster, &format!("import finish {host} --overwrite"));
     assert_eq!(finished["removed"], json!(["old"]));
 
+    // Docker omits the layer when it pushes the same image. Deleting that copy must not release it.
+    let mut copy = with_foreign_layer(1);
+    copy.blobs.pop();
+    push(&client, "copy:v1", &copy).await;
+    admin(&cluster, "image delete copy:v1 --yes");
+    admin(&cluster, "recycle-bin empty copy --yes");
+
     let archive = cluster.dir().join("archive").display().to_string();
     expect_success(&export(&cluster, &[&archive]));
-    expect_success(&import(&source, &[&archive, "--prefix", "back"]));
+    expect_success(&import(&source, &[&archive, "back"]));
     for (tag, image) in [("stored", &stored), ("cached", &cached)] {
         client.pull("win", tag, image).await.unwrap();
         let back = source.client(0);
@@ -139,7 +146,7 @@ async fn a_platform_that_the_source_lacks_is_named() {
 
     // The second run finds the image up to date.
     for _ in 0..2 {
-        let text = run_line(&cluster, &format!("import {path} --prefix site"), true);
+        let text = run_line(&cluster, &format!("import {path} site"), true);
         assert!(text.contains("site/app:v1 lacks linux/arm64,"), "{text}");
     }
     let text = run_line(&cluster, "image where site/app:v1", true);

@@ -208,6 +208,35 @@ impl ManifestWriter {
         Ok(unknown)
     }
 
+    /// Makes `present` name the same foreign layers as the stored manifest, if there is one. Every
+    /// repository links and releases that manifest's blobs, so any other list would be miscounted.
+    fn match_stored_foreign_layers(
+        &self,
+        digest: &Digest,
+        manifest: &Manifest,
+        present: &mut Vec<Descriptor>,
+    ) -> Result<(), Error> {
+        let view = self.node.view();
+        let foreign = Vec::from_iter(manifest.blobs.iter().filter(|blob| blob.is_foreign()));
+        if foreign.is_empty() {
+            return Ok(());
+        }
+        let Some(stored) = view.manifest_record(digest)? else {
+            return Ok(());
+        };
+        let listed = stored.blob_digests()?;
+        for layer in foreign {
+            if listed.iter().all(|(blob, _)| *blob != layer.digest) {
+                present.retain(|blob| blob != layer);
+            } else if !present.contains(layer)
+                && view.blob(&layer.digest)?.is_some_and(|blob| blob.refs > 0)
+            {
+                present.push(layer.clone());
+            }
+        }
+        Ok(())
+    }
+
     /// Validates a manifest, collects receipts for its blobs, and commits it. Once the commit
     /// starts, it continues even if the caller is canceled.
     ///
@@ -231,6 +260,7 @@ impl ManifestWriter {
         let is_fetched = actor.is_from_upstream;
         let readable = self.readable_blobs(&name, &manifest, (&actor, is_recommit), budget);
         let (mut present, absent) = readable.await?;
+        self.match_stored_foreign_layers(&digest, &manifest, &mut present)?;
         // Under `sparse=allow`, a source that was just deleted would be copied without its blobs.
         if let Some(source) = &actor.copied_from
             && !self.node.view().has_manifest(source, &digest)?
