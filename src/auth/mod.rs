@@ -32,6 +32,7 @@ pub(crate) mod login_history;
 mod networks;
 mod passwords;
 mod provider_watch;
+mod proxy_conditions;
 mod recent_logins;
 mod rechecks;
 pub(crate) mod request_limit;
