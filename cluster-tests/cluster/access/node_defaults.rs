@@ -30,6 +30,18 @@ fn log(cluster: &Cluster, i: usize) -> String {
     std::fs::read_to_string(cluster.log_file(i)).unwrap()
 }
 
+/// Starts the only region of recorded data, which has accounts but no `admin` to wait for.
+async fn start_alone(cluster: &mut Cluster) {
+    cluster.run(0);
+    let client = cluster.client(0).anonymous();
+    eventually("r1 accepts pushes", TIMEOUT, || async {
+        cluster.assert_alive(0);
+        let health = client.get("/healthz?for=pushes").await.ok()?;
+        (health.status() == 200).then_some(())
+    })
+    .await;
+}
+
 /// Starts region `i`, and asserts that it refuses to run and names `remedy`.
 async fn assert_refused(cluster: &mut Cluster, i: usize, args: &[&str], remedy: &str) {
     std::fs::write(cluster.log_file(i), "").unwrap();
@@ -138,7 +150,7 @@ async fn an_upgraded_single_node_secures_itself_and_finalize_asks_for_the_rest()
     cluster.enable_accounts();
     cluster.set_env(PRODUCTION.0, PRODUCTION.1);
     cluster.expose_registry(0);
-    cluster.run_all().await;
+    start_alone(&mut cluster).await;
     assert_peer_port_is_closed(&cluster).await;
     wait_for_remedies(&cluster, &["allow_plain_http", "secrets encrypt"]).await;
     let refused = run(&cluster, 0, "upgrade finalize --yes").await;
@@ -154,7 +166,7 @@ async fn an_upgraded_single_node_secures_itself_and_finalize_asks_for_the_rest()
     let with_key = ("SECRETS__KEY_FILE", key_file.to_str().unwrap());
     let behind_proxy = ("REGISTRY__EXTERNAL_URLS", "https://127.0.0.1:1");
     cluster.set_region_env(0, env(&[with_key, behind_proxy]));
-    cluster.run_all().await;
+    start_alone(&mut cluster).await;
     wait_for_remedies(&cluster, &["secrets encrypt"]).await;
     expect_success(&run(&cluster, 0, "secrets encrypt").await);
     wait_for_remedies(&cluster, &[]).await;
