@@ -211,6 +211,7 @@ fn types() -> BTreeMap<&'static str, RoundTrip> {
         PutProvider RemoveProvider SignIn LinkAccount PutWebhook RemoveWebhook NoteDelivery Trouble AnnounceWhole ForgetEvents PutScanner RemoveScanner NoteVerdict ScannerRecord VerdictRecord FindingsRecord Finding
         PutReplicationRule RemoveReplicationRule RequestReplicationRun AssignReplicationRun ReportReplicationRun ReplicationRuleRecord ReplicationSettings ReplicationRun
         ApplyConfiguration ConfigurationStep UpdateAccount ChangeDelegatedPolicy
+        RecordFailureDomain FailureDomainsRecord NoteSighting SightingsRecord Sighting
         RecordBucket BucketRecord BucketClaim BlockRegion PutIssuerKeys UpdateInUse InUseRecord
         SetNetworks EncryptSecrets EncryptionRecord
         NoteScan NoteInspection ScanRecord ScanFailure

@@ -64,6 +64,7 @@ const RECORDS: &[fn(&[u8])] = records! {
     Restore TagMove EmptyBin Binned ExpireTags DueTag SetHold NoteTransfer RecordBackup TransferRecord CountUsage BinnedRecord HoldRecord UsageRecord UsageWalkRecord
     PutProvider RemoveProvider SignIn LinkAccount PutWebhook RemoveWebhook NoteDelivery Trouble AnnounceWhole ForgetEvents PutScanner RemoveScanner NoteVerdict ScannerRecord VerdictRecord FindingsRecord Finding
     PutReplicationRule RemoveReplicationRule RequestReplicationRun AssignReplicationRun ReportReplicationRun ReplicationRuleRecord ReplicationSettings ReplicationRun
+    RecordFailureDomain FailureDomainsRecord
     RecordBucket BucketRecord BucketClaim BlockRegion NoteInspection PutIssuerKeys UpdateInUse InUseRecord
     SetNetworks EncryptSecrets EncryptionRecord
     ApplyConfiguration ConfigurationStep UpdateAccount

@@ -16,11 +16,13 @@ use crate::health::{object_storage, replicas, volumes};
 use crate::model::conditions::{Code, Condition};
 use crate::model::consumer::Consumer;
 use crate::model::expiry::Expiry;
-use crate::model::policy::{CopyRules, Prefix};
+use crate::model::policy::{CopyRules, Prefix, ReplicaTarget};
 use crate::model::proto::state::v1::{Aside, EncryptionRecord, MaintenanceRecord};
 use crate::model::rollout::{Rollout, turn_revision};
 use crate::model::service::ServiceReport;
 use crate::model::topology::{NodeId, RegionName};
+use crate::state::machine::placement::placements;
+use crate::state::machine::version::COMMAND_VERSION;
 use crate::state::query::{AckPolicy, Cluster, GcPause, LastBackups, NodeInfo, Placement, Serving};
 
 /// All inputs of the cluster status, as seen from one node.
@@ -76,6 +78,7 @@ pub struct StatusInputs {
     /// A warning for each signer whose patterns would be refused today.
     pub weak_signers: Vec<String>,
     pub frozen: Vec<String>,
+    pub has_safe_defaults: bool,
     /// The conditions that follow from the replicated state alone.
     pub stored_conditions: Vec<Condition>,
     /// The prefixes that are close to a quota, with their utilization in percent.
@@ -109,17 +112,6 @@ pub struct StatusInputs {
     pub is_for_admin: bool,
 }
 
-/// Returns how many of the `working` regions the policy allows, if a push needs more.
-pub(crate) fn shortfall(policy: &AckPolicy, working: &BTreeSet<&RegionName>) -> Option<usize> {
-    let available = working
-        .iter()
-        .filter(|region| policy.regions.has(region))
-        .count();
-    // If any one region suffices, a push depends only on the region that receives it.
-    let depends_on_others = policy.required > 1 || policy.regions.named().is_some();
-    (depends_on_others && available < policy.required).then_some(available)
-}
-
 /// Returns a condition that concerns only `node`.
 pub(super) fn about_node(code: Code, node: &NodeInfo, message: impl Into<String>) -> Condition {
     code.of_region(&node.region, [node.id], message)
@@ -139,6 +131,32 @@ impl StatusInputs {
         } else {
             "PREFIX"
         }
+    }
+
+    /// Returns how many replicas the `working` regions provide under the policy, if a push needs more.
+    pub(crate) fn shortfall(
+        &self,
+        policy: &AckPolicy,
+        working: &BTreeSet<&RegionName>,
+    ) -> Option<usize> {
+        let target = self.ack_target(policy, &[&self.nodes[..], &self.awaited].concat());
+        let allowed = working.iter().filter(|region| policy.regions.has(region));
+        let available = target.count(allowed.copied());
+        // If any one region suffices, a push depends only on the region that receives it.
+        let depends_on_others = policy.required > 1 || policy.regions.named().is_some();
+        (depends_on_others && available < policy.required).then_some(available)
+    }
+
+    /// Returns the replicas that a push needs under the policy in a cluster of `members`.
+    pub(super) fn ack_target(&self, policy: &AckPolicy, members: &[NodeInfo]) -> ReplicaTarget {
+        let stores = &self.placement_rules.stores;
+        placements::ack_target(
+            members,
+            stores,
+            policy.required,
+            &policy.regions,
+            COMMAND_VERSION,
+        )
     }
 
     pub(super) fn awaits(&self, region: &str) -> bool {

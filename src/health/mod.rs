@@ -40,7 +40,7 @@ pub(crate) use collect::evaluation::start;
 pub(crate) use collect::gather::{gather, gather_changes, report};
 pub(crate) use collect::peer_reports::PeerReports;
 pub(crate) use collect::sources::Sources;
-pub(crate) use inputs::{StatusInputs, shortfall};
+pub(crate) use inputs::StatusInputs;
 pub use jobs::merge_jobs;
 pub(crate) use outage::Outage;
 pub use statuses::NodeStatuses;

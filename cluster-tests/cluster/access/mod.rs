@@ -15,6 +15,7 @@ mod guessing;
 mod hidden;
 mod isolation;
 mod networks;
+mod node_defaults;
 mod oidc;
 mod reports;
 mod revoked;

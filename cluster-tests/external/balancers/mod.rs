@@ -294,7 +294,7 @@ async fn client_cannot_choose_its_address_or_host() {
                 for region in 0..3 {
                     entries += &cluster
                         .client(region)
-                        .json("/api/v1/audit")
+                        .json("/api/v1/audit?all_nodes=false")
                         .await?
                         .to_string();
                 }

@@ -1,8 +1,7 @@
 //! Error conversion and output shared by the backup and recovery commands.
 
 use crate::cli::output::{Failure, error_chain};
-use crate::node::backup::{Error, ImageList};
-use crate::state::query::Precautions;
+use crate::node::backup::{Error, ImageList, Precautions};
 
 /// The maximum number of digests that a report lists individually.
 const MAX_LISTED_DIGESTS: usize = 10;

@@ -377,6 +377,7 @@ fn next_step(errors: &str) -> &'static str {
             "Permission denied",
             "the node runs as a different user; run this command as that user or as root",
         ),
+        (proxy::INVALID_PROXY, "correct or unset the variable"),
         (
             "through the proxy",
             "check the proxy, or add the server's host to NO_PROXY",

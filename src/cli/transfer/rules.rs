@@ -233,6 +233,7 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             let new = client.send(Method::PUT, &path, &request).await?;
             let settings = [
                 "remote",
+                "user",
                 "prefix",
                 "only",
                 "except",

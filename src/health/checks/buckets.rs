@@ -54,10 +54,20 @@ impl StatusInputs {
             } else {
                 "one store"
             };
+            let mut others = self.placement_rules.data_regions.iter();
+            let has_other_store = others.any(|region| !regions.contains(&region.to_string()));
             let regions = regions.join(", ");
+            if has_other_store && !self.has_safe_defaults {
+                let condition = codes::UNSAFE_UNTIL_FINALIZED.of_cluster(format!(
+                    "regions {regions} share {store}, but count as separate replicas; after \
+                     `roadstead upgrade finalize` they count as one, so pushes can need a region \
+                     with another store; if the store is geo-replicated, set `blobs.geo_replicated`"
+                ));
+                all.push(condition.about(format!("store of {regions}")));
+            }
             let condition = codes::SHARED_STORE.of_cluster(format!(
-                "regions {regions} share {store}, so their replicas fail together unless that \
-                 store is geo-replicated; see `roadstead risk`"
+                "regions {regions} share {store}, so their replicas fail together; see `roadstead \
+                 risk`, or set `blobs.geo_replicated` if that store is geo-replicated"
             ));
             all.push(condition.about(format!("regions {regions}")));
         }
@@ -77,6 +87,28 @@ impl StatusInputs {
                 );
                 all.push(about_node(codes::STANDBY_BUCKET_FAILING, node, message));
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::health::tests::three_regions;
+    use crate::model::topology::NodeId;
+
+    #[test]
+    fn finalize_names_a_shared_store_only_if_there_is_another() {
+        for (sharing, is_named) in [(&[1, 2][..], true), (&[1, 2, 3], false)] {
+            let mut inputs = three_regions(&[1, 2, 3]);
+            inputs.has_safe_defaults = false;
+            let stores = sharing.iter().map(|id| (NodeId(*id), "s3://a".to_owned()));
+            inputs.stores = stores.collect();
+            let warnings = inputs.evaluate().warnings.concat();
+            assert_eq!(
+                warnings.contains("upgrade finalize"),
+                is_named,
+                "{warnings}"
+            );
         }
     }
 }

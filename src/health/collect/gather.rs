@@ -168,6 +168,7 @@ pub(super) async fn observe(
             })
             .collect(),
         frozen: view.frozen_prefixes()?,
+        has_safe_defaults: view.has_safe_defaults()?,
         stored_conditions: crate::health::stored::conditions(&view)?,
         nearly_full_quotas: view.nearly_full()?,
         unfetched_images: sources.metadata.metrics().running_images_unfetched.get() as usize,

@@ -1,6 +1,5 @@
 //! Finds the conditions that follow from the replicated state alone, with one file for each subject.
 
-mod access;
 mod admission;
 mod deletion;
 mod integrations;

@@ -98,6 +98,7 @@ pub fn three_regions(reachable: &[u64]) -> StatusInputs {
             copies: 3,
             regions: Regions::Any,
             data_regions: voters(3).into_iter().map(|node| node.region).collect(),
+            ..CopyRules::default()
         },
         under_replicated_pushes: 0,
         policies: vec![policy("*", "*")],
@@ -110,6 +111,7 @@ pub fn three_regions(reachable: &[u64]) -> StatusInputs {
         denied_reports: 0,
         weak_signers: Vec::new(),
         frozen: Vec::new(),
+        has_safe_defaults: true,
         stored_conditions: Vec::new(),
         unfetched_images: 0,
         missing_upstreams: Vec::new(),

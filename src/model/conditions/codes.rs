@@ -354,7 +354,7 @@ codes! {
     SHARED_STORE = Code::warning("shared_store").described(
         "Several regions use one bucket or storage account, so their replicas can fail \
          together.",
-        "Give each region its own store, unless that store is geo-replicated.",
+        "Give each region its own store, or set `blobs.geo_replicated` if the store is geo-replicated.",
         "install/object-storage.md",
     );
     CONSUMER_CUT_OFF = Code::warning("consumer_cut_off").described(
@@ -508,6 +508,13 @@ codes! {
          report` lists the blobs.",
         "operate/troubleshooting.md#blobs-are-corrupt-or-missing",
     );
+    PAUSED_BY_RESTORE = Code::warning("paused_by_restore").for_admins().described(
+        "A restore or recovery has paused replication rules or webhooks, so that they do not act on \
+         old data.",
+        "Check that the cluster has the images that it should have. Then run `roadstead replication \
+         set NAME --paused=false` or `roadstead webhook resume NAME`.",
+        "operate/backup-and-restore.md#resume-rules-and-webhooks",
+    );
     GC_PAUSED = Code::warning("gc_paused").described(
         "Garbage collection is paused in all regions, so the disks fill up.",
         "Resume it with `roadstead gc resume`.",
@@ -545,7 +552,7 @@ codes! {
     .described(
         "A login of a robot account or CI identity that recently worked was rejected in the \
          last 30 minutes.",
-        "Find the client with `roadstead audit --since 1h --outcome denied` in that region.",
+        "Find the client with `roadstead audit --since 1h --outcome denied`.",
         "operate/troubleshooting.md#login-fails-with-401",
     );
     PERSONAL_LOGINS_REJECTED = Code::notice("personal_logins_rejected")
@@ -562,6 +569,12 @@ codes! {
          recorded keys work.",
         "Check the issuer, and the network between it and the node.",
         "operate/troubleshooting.md#login-fails-with-401",
+    );
+    PROXY_UNTRUSTED = Code::warning("proxy_untrusted").for_admins().described(
+        "In the last hour, a node received requests through a proxy that is not in \
+         `registry.trusted_proxies`. These requests match no network rule.",
+        "If the address is your load balancer, add it to `registry.trusted_proxies` in every region.",
+        "administer/network-rules.md#behind-a-proxy",
     );
     PROVIDER_UNREACHABLE = Code::warning("provider_unreachable").for_admins().described(
         "A login has failed to reach an LDAP directory or an OpenID Connect provider, and the \
@@ -631,13 +644,16 @@ codes! {
         "Choose another one with `roadstead region prefer`.",
         "operate/regions.md",
     );
-    BLOCK_INEFFECTIVE = Code::warning("block_ineffective")
-    .for_admins()
-    .with_cause("ineffective_block", Yes, Yes)
-    .described(
-        "An image is served although its ID is blocked, because it was stored after the block.",
-        "Repeat `roadstead image block` for that ID.",
-        "administer/blocks.md#blocks",
+    NO_TRUSTED_SIGNER = Code::warning("no_trusted_signer").for_admins().described(
+        "A prefix has `unsigned=refuse`, but neither a trusted key nor a keyless signer, so its \
+         images cannot be pulled.",
+        "Set `signed-by`, run `roadstead signer add`, or set `unsigned=allow`.",
+        "administer/signatures.md#remove-a-key-or-signer",
+    );
+    TAGS_HELD_BACK = Code::notice("tags_held_back").for_admins().described(
+        "Cached tags do not have their upstream's newest image, because it is below `min-age`.",
+        "No action is needed. To get the newest image now, lower `min-age` for the repository.",
+        "administer/pull-through-cache.md#minimum-age-and-signatures",
     );
     TRUSTED_ROOT_OUTDATED = Code::warning("trusted_root_outdated")
     .for_admins()
@@ -678,8 +694,8 @@ codes! {
         "use/registry-outage.md#3-check-the-coverage",
     );
     REPORTS_OVERDUE = Code::warning("reports_overdue").described(
-        "A Kubernetes cluster has stopped reporting its images in use, so retention does not \
-         protect those that it has deployed since.",
+        "A Kubernetes cluster has stopped reporting its images in use, so automatic deletions \
+         skip the images that were pushed since its last report.",
         "Find the cluster with `roadstead in-use list`, and check its reporter.",
         "administer/images-in-use.md#when-protection-ends",
     );

@@ -41,3 +41,5 @@ pub(crate) use store::Store;
 pub use verify::Verified;
 pub(crate) use verify::verify_generation;
 pub(crate) use writer::{Draft, Writer};
+
+pub(crate) use crate::state::query::Precautions;

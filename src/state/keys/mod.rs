@@ -35,6 +35,8 @@
 //! j PREFIX                     CopiesWalkRecord: the cursor of a replication recount
 //! o NODE                       NodeRecord
 //! 4 STORE                      BucketRecord of the region that uses this store
+//! 0x88                         the replication rules that a restore or recovery paused, as JSON
+//! 0x89                         FailureDomainsRecord: the store on which each region depends
 //! x NODE                       the log index at which the node was permanently removed
 //! q NODE                       RequestsRecord
 //! p NODE SEQ                   the Outcome of a request
@@ -88,6 +90,7 @@
 //! : PREFIX                     RetentionRun, as JSON: the last completed run of the prefix's rule
 //! ` PREFIX                     empty: nobody has confirmed the prefix's rule since it was set
 //! . UPSTREAM                   the hosts of the approved token servers, as JSON
+//! 0x82 HASH                    SightingsRecord: when `min-age` first saw the images of a reference
 //! $                            EncryptionRecord: the key that encrypts the secrets
 //! 1                            PullCoverageRecord: the period for which all pulls are recorded
 //! ```

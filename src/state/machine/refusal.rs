@@ -221,6 +221,7 @@ refusals! {
     frozen(repository, prefix): Held "{repository} is frozen, so its images cannot change (policy frozen for {prefix})";
     pinned(repository, tag): Held "{repository}:{tag} is pinned; run `roadstead upstream unpin {repository}:{tag}` first";
     part_of_index(digest, repository, tag): Held "manifest {digest} is part of {repository}:{tag}; delete that tag first";
+    listed_by_index(digest, repository, index): Held "manifest {digest} is part of the index {repository}@{index}; delete that index first";
     attached(tag, repository, image): Held "tag {tag} is attached to {repository}@{image}, which still exists";
     still_needed(repository, digest): Held "{repository}@{digest} has a tag or belongs to another image";
     reported_in_use(repository, digest): Held "a cluster uses {repository}@{digest}";

@@ -80,8 +80,6 @@ pub const VERSION_WITH_BOUNDED_AUTHORITY: u32 = 14;
 /// A token has the permissions of every matching CI identity that was created from this version on.
 pub const VERSION_WITH_COMBINED_IDENTITIES: u32 = 14;
 
-/// A region that is replaced keeps its settings.
-pub(crate) const VERSION_WITH_REGION_REPLACEMENT: u32 = 15;
 /// A revoked or replaced secret of a robot account cannot be used again.
 pub(crate) const VERSION_WITH_REVOKED_SECRETS: u32 = 15;
 /// Indexes the CI identities by their issuer.
@@ -93,8 +91,6 @@ pub(crate) const VERSION_WITH_REDACTION: u32 = 15;
 /// Adds grace periods, a share of the report names per account, and signatures in other repositories.
 pub(crate) const VERSION_WITH_LASTING_REPORTS: u32 = 15;
 
-/// A region that awaits its replacement still counts toward the `ack` that pushes need.
-pub(crate) const VERSION_WITH_AWAITED_REGIONS: u32 = 16;
 /// A coordinate of `i32::MIN` is refused.
 pub(crate) const VERSION_WITH_CHECKED_LOCATIONS: u32 = 16;
 
@@ -119,6 +115,22 @@ pub fn of_cluster(record: &pb::ClusterRecord) -> u32 {
     }
 }
 
+/// Returns whether `body` stores an identity provider that has a separator for groups.
+fn sets_groups_separator(body: &Body) -> bool {
+    let has_separator = |put: &pb::PutProvider| {
+        let record = put.provider.as_ref();
+        record.is_some_and(|record| !record.groups_separator.is_empty())
+    };
+    match body {
+        Body::PutProvider(put) => has_separator(put),
+        Body::ApplyConfiguration(apply) => apply
+            .steps
+            .iter()
+            .any(|step| matches!(&step.body, Some(Step::PutProvider(put)) if has_separator(put))),
+        _ => false,
+    }
+}
+
 /// Returns whether `body` sets or removes a network rule.
 pub(crate) fn sets_networks(body: &Body) -> bool {
     match body {
@@ -130,11 +142,27 @@ pub(crate) fn sets_networks(body: &Body) -> bool {
     }
 }
 
+fn has_default_login(put: &pb::PutUpstream) -> bool {
+    let record = put.upstream.as_ref();
+    record.is_some_and(|record| record.login_is_default)
+}
+
 /// Returns the lowest cluster version at which a node may propose `body`. A command that is added
 /// after [`MIN_SERVING_VERSION`] returns its version here.
 pub fn of_command(body: &Body) -> u32 {
     match body {
         Body::RaiseVersion(raise) => raise.to,
+        body if sets_groups_separator(body) => VERSION_WITH_SAFE_DEFAULTS,
+        Body::RecordFailureDomain(_) => VERSION_WITH_SAFE_DEFAULTS,
+        Body::NoteSighting(_) => VERSION_WITH_SAFE_DEFAULTS,
+        Body::PutUpstream(put) if has_default_login(put) => VERSION_WITH_SAFE_DEFAULTS,
+        Body::ApplyConfiguration(apply)
+            if apply.steps.iter().any(
+                |step| matches!(&step.body, Some(Step::PutUpstream(put)) if has_default_login(put)),
+            ) =>
+        {
+            VERSION_WITH_SAFE_DEFAULTS
+        }
         _ => BASE_VERSION,
     }
 }

@@ -38,6 +38,9 @@ pub fn routes() -> Vec<Route> {
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME),
         Route::put(RULE_PATH, set, Access::GlobalAdmin("replication-set"))
             .summary("Add or update a replication rule")
+            .adds("replication rule", |view, name| {
+                Ok(view.replication_rule(name)?.is_some())
+            })
             .response::<ReplicationRule>()
             .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
             .body::<ReplicationRuleRequest>()
