@@ -374,7 +374,13 @@ async fn end_9_delete_by_tag_and_digest() {
     for kept in [path("b"), by_digest.clone()] {
         api.get(&kept).await.assert_status(200);
     }
-    // A reference from an index does not prevent deletion.
+    // An index must be deleted before the manifests that it lists.
+    api.delete(&by_digest).await.assert_error(403, "DENIED");
+    api.get(&path("b")).await.assert_status(200);
+    let index = api.get(&path("index")).await.assert_status(200).body;
+    api.delete(&path(&sha256(&index).to_string()))
+        .await
+        .assert_status(202);
     assert!(
         api.delete(&by_digest)
             .await
@@ -394,7 +400,7 @@ async fn end_9_delete_by_tag_and_digest() {
         .await
         .assert_status(200)
         .json();
-    assert_eq!(list["tags"], json!(["index", "other"]));
+    assert_eq!(list["tags"], json!(["other"]));
     api.client.pull("del/app", "other", &other).await.unwrap();
     api.client.pull("del/elsewhere", "a", &image).await.unwrap();
 }
