@@ -112,7 +112,7 @@ async fn sign_in_works_in_all_regions_during_provider_outage() {
         &admin,
         &provider.url,
         SECRET,
-        json!({"groups": {"IT": ["devs"]}}),
+        json!({"groups": {"IT": ["devs"]}, "groups_separator": ","}),
     )
     .await;
     provider.state().user_claims["groups"] = json!("IT, other");
