@@ -22,8 +22,8 @@ pub struct Args {
     /// Show only events with this outcome
     #[arg(long, value_name = "OUTCOME", value_parser = ["done", "denied", "failed"])]
     outcome: Option<String>,
-    /// Accepted for scripts; the logs of all nodes are always merged
-    #[arg(long = "all-nodes", hide = true)]
+    /// Merge the logs of all nodes, which is also the default
+    #[arg(long = "all-nodes")]
     _all_nodes: bool,
 }
 
