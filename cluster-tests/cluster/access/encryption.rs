@@ -316,6 +316,10 @@ async fn encryption_leaves_no_plain_text_and_survives_rotation_and_a_lost_key() 
         .await;
     site.uses_secrets(0).await;
     assert!(!lists_lost().await);
+    // The restored cluster awaits the other regions of the backup.
+    for region in ["r1", "r2"] {
+        site.run(&format!("region cancel-add {region} --yes")).await;
+    }
     // The new CA admits a region.
     site.fleet.list(&[0, 3]);
     site.restart(3, &[3]);
