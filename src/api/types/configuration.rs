@@ -167,6 +167,7 @@ sparse_structs! {
         /// How long a cached tag is served before it is checked again, such as `10m`. By default, every pull checks it.
         tag_age: Option<String>,
         /// Require authentication for cache misses. Defaults to true if the upstream has credentials.
+        #[schemars(with = "bool")]
         needs_login: Option<bool>,
         /// Accept pushes to the cached repositories, for use during a migration.
         open: bool,
