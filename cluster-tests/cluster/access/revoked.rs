@@ -315,6 +315,10 @@ async fn stale_region_gives_a_removed_administrator_no_backup() {
     for path in exports {
         assert_eq!(status(&bot, path).await, 200, "{path}");
     }
+    let webhook = "/api/v1/webhooks/chat";
+    let settings = serde_json::json!({"url": "http://127.0.0.1:1/hook/9f8e7d6c5b4a"});
+    expect_ok(call(&bot, Method::PUT, webhook, &settings).await);
+    assert_eq!(bot.json(webhook).await.unwrap()["url"], settings["url"]);
     cluster.kill(2);
     let admin = cluster.client(0);
     expect_ok(call(&admin, Method::DELETE, "/api/v1/accounts/bot", &Value::Null).await);
@@ -327,6 +331,10 @@ async fn stale_region_gives_a_removed_administrator_no_backup() {
     }
     for path in ["/token", "/api/v1/repositories", "/api/v1/status"] {
         assert_eq!(status(&bot, path).await, 200, "{path}");
+    }
+    for path in [webhook, "/api/v1/webhooks"] {
+        let shown = bot.json(path).await.unwrap().to_string();
+        assert!(shown.contains("http://127.0.0.1:1/...\""), "{shown}");
     }
     for path in [metadata, audit] {
         assert_eq!(status(&cluster.socket_client(2), path).await, 200, "{path}");

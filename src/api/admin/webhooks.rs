@@ -16,7 +16,7 @@ use crate::api::types;
 use crate::api::types::WebhookSpec;
 use crate::api::types::{
     Changed, RejectedEvent, RejectedEvents, WebhookDelivery, WebhookReplay, WebhookRequest,
-    WebhookTrouble, Webhooks,
+    WebhookTrouble, Webhooks, may_contain_token,
 };
 use crate::jobs::webhooks::{Endpoint, TEST_EVENT, clear_rejection};
 use crate::model::origin;
@@ -129,11 +129,28 @@ fn find(api: &Api, name: &str) -> Result<Webhook, ApiError> {
     })
 }
 
-async fn list(State(api): State<Api>) -> ApiResult<Webhooks> {
+/// Removes the path of the URL, which may be a credential, if the caller may have been revoked.
+fn hide_path_if_stale(api: &Api, caller: &Caller, mut webhook: types::Webhook) -> types::Webhook {
+    if caller.principal.account().is_some()
+        && api.metadata.check_fresh().is_err()
+        && may_contain_token(&webhook.url)
+    {
+        webhook.url = format!("{}/...", origin::origin(&webhook.url).unwrap_or_default());
+    }
+    webhook
+}
+
+async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Webhooks> {
     let view = api.metadata.view();
     let stored_events = view.event_range()?;
     let webhooks = view.webhooks()?.into_iter();
-    let webhooks = webhooks.map(|webhook| describe_webhook(&view, webhook));
+    let webhooks = webhooks.map(|webhook| {
+        Ok(hide_path_if_stale(
+            &api,
+            &caller,
+            describe_webhook(&view, webhook)?,
+        ))
+    });
     Ok(Json(Webhooks {
         webhooks: webhooks.collect::<io::Result<_>>()?,
         first_event: stored_events.start,
@@ -141,9 +158,13 @@ async fn list(State(api): State<Api>) -> ApiResult<Webhooks> {
     }))
 }
 
-async fn show(State(api): State<Api>, Path(name): Path<String>) -> ApiResult<types::Webhook> {
-    let view = api.metadata.view();
-    Ok(Json(describe_webhook(&view, find(&api, &name)?)?))
+async fn show(
+    State(api): State<Api>,
+    caller: Caller,
+    Path(name): Path<String>,
+) -> ApiResult<types::Webhook> {
+    let webhook = describe_webhook(&api.metadata.view(), find(&api, &name)?)?;
+    Ok(Json(hide_path_if_stale(&api, &caller, webhook)))
 }
 
 async fn set(
