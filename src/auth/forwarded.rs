@@ -10,6 +10,7 @@ use http::request::Parts;
 
 use crate::model::access::networks::Networks;
 use crate::model::topology::{Client, Secure};
+use crate::util::proxy;
 
 const MAX_AUTHORITY_BYTES: usize = 255;
 /// The headers that show that a proxy has forwarded a request, in addition to `X-Forwarded-*`.
@@ -58,6 +59,14 @@ pub struct Sender {
     pub ip: Option<IpAddr>,
     /// Whether `ip` forwarded the request for another client, although it is not a trusted proxy.
     pub is_untrusted_proxy: bool,
+}
+
+/// Returns the `https` form of `url` if it uses plain HTTP, and its host is not a loopback one.
+pub(super) fn with_tls_beyond_loopback(url: &str) -> Option<String> {
+    let authority = url.strip_prefix("http://")?;
+    let parsed = reqwest::Url::parse(url).ok()?;
+    let is_local = proxy::is_loopback(&parsed) || parsed.host_str()?.ends_with(".localhost");
+    (!is_local).then(|| format!("https://{authority}"))
 }
 
 fn has_forwarding_header(headers: &HeaderMap) -> bool {
@@ -246,6 +255,24 @@ mod tests {
         let origin = |headers| request_from(&urls, "198.51.100.7", headers).origin.unwrap();
         assert_eq!(origin(&headers[..]), urls[1]);
         assert_eq!(origin(&headers[..1]), urls[0]);
+    }
+
+    #[test]
+    fn only_loopback_hosts_keep_plain_http() {
+        for (url, expected) in [
+            ("http://a.example", Some("https://a.example")),
+            ("http://192.0.2.1:8443", Some("https://192.0.2.1:8443")),
+            (
+                "http://localhost.example",
+                Some("https://localhost.example"),
+            ),
+            ("http://localhost:5000", None),
+            ("http://registry.localhost", None),
+            ("http://[::1]:5000", None),
+            ("https://a.example", None),
+        ] {
+            assert_eq!(with_tls_beyond_loopback(url).as_deref(), expected, "{url}");
+        }
     }
 
     #[test]

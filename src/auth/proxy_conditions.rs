@@ -1,7 +1,8 @@
-//! Reports the untrusted proxies that affect network rules.
+//! Reports the proxies that hide their clients from network rules, or do not report TLS.
 
 use std::io;
 use std::net::IpAddr;
+use std::sync::atomic::Ordering;
 
 use crate::auth::state::Login;
 use crate::model::conditions::{Code, abridged, codes};
@@ -21,6 +22,22 @@ fn list(addresses: &[IpAddr]) -> Option<String> {
 }
 
 impl Login {
+    /// Warns if finalizing the upgrade changes the URL to which some clients send their passwords.
+    pub(crate) fn plain_http_condition(&self) -> io::Result<Option<(Code, String)>> {
+        if !self.inner.has_offered_plain_http.load(Ordering::Relaxed)
+            || self.view().has_safe_defaults()?
+        {
+            return Ok(None);
+        }
+        let message = format!(
+            "region {} tells the clients of a proxy to send their passwords over plain HTTP; after \
+             the upgrade is finalized, they must use HTTPS; list the proxy's URL in \
+             registry.external_urls",
+            self.inner.metadata.identity().region()
+        );
+        Ok(Some((codes::UNSAFE_UNTIL_FINALIZED, message)))
+    }
+
     /// Describes the untrusted proxies that matter to network rules. Any client can send a forwarding
     /// header, so a public address is reported only if a rule contains it.
     pub(crate) fn proxy_conditions(&self) -> io::Result<Vec<(Code, String)>> {

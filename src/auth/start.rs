@@ -30,6 +30,8 @@ pub struct Parts {
     pub tasks: Tasks,
     /// Whether authentication is enabled. If `false`, every client has full access.
     pub has_accounts: bool,
+    /// Whether the operator has accepted that clients beyond loopback use plain HTTP.
+    pub allows_plain_http: bool,
     /// The directory in which a generated admin password is stored.
     pub data_dir: PathBuf,
     /// Accounts are rejected when the node has had no contact with the leader for longer than this.
@@ -45,6 +47,7 @@ impl Login {
             front,
             tasks,
             has_accounts,
+            allows_plain_http,
             data_dir,
             max_stale,
         } = parts;
@@ -53,6 +56,8 @@ impl Login {
             audit,
             proxies: front,
             untrusted_proxies: UntrustedProxies::default(),
+            allows_plain_http,
+            has_offered_plain_http: Default::default(),
             has_accounts,
             passwords: Passwords::new(tasks.clone()),
             throttle: Throttle::default(),

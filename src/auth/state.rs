@@ -3,10 +3,11 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::sync::Mutex;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use crate::auth::error::Denied;
-use crate::auth::forwarded::{RequestOrigin, ReverseProxies};
+use crate::auth::forwarded::{RequestOrigin, ReverseProxies, with_tls_beyond_loopback};
 use crate::auth::issuers::Issuers;
 use crate::auth::ldap_outages::LdapOutages;
 use crate::auth::login_history::LoginHistory;
@@ -36,6 +37,10 @@ pub(super) struct Inner {
     pub audit: Audit,
     pub proxies: ReverseProxies,
     pub untrusted_proxies: UntrustedProxies,
+    /// Whether the operator has accepted that clients beyond loopback use plain HTTP.
+    pub allows_plain_http: bool,
+    /// Whether such a client was told to use plain HTTP anyway, before the upgrade is finalized.
+    pub has_offered_plain_http: AtomicBool,
     /// Whether authentication is enabled. If `false`, every client has full access.
     pub has_accounts: bool,
     pub passwords: Passwords,
@@ -60,7 +65,21 @@ pub(super) struct Inner {
 impl Login {
     /// Returns the request's client address and base URL, accounting for trusted proxies.
     pub fn request_origin(&self, request: &http::request::Parts) -> RequestOrigin {
-        self.inner.proxies.request_origin(request)
+        let mut found = self.inner.proxies.request_origin(request);
+        if !self.inner.allows_plain_http
+            && self.inner.proxies.external_urls.is_empty()
+            && let Some(secure) = found.origin.as_deref().and_then(with_tls_beyond_loopback)
+        {
+            // A proxy may terminate TLS without saying so, and its clients send their passwords to this URL.
+            if matches!(self.view().has_safe_defaults(), Ok(false)) {
+                self.inner
+                    .has_offered_plain_http
+                    .store(true, Ordering::Relaxed);
+            } else {
+                found.origin = Some(secure);
+            }
+        }
+        found
     }
 
     pub(crate) fn proxies(&self) -> &ReverseProxies {

@@ -564,6 +564,7 @@ fn start_login(config: &Config, member: &Member, audit: &Audit, tasks: &Tasks) -
         },
         tasks: tasks.clone(),
         has_accounts: config.accounts,
+        allows_plain_http: config.allow_plain_http || config.is_dev || !config.accounts,
         data_dir: config.data_dir.clone(),
         max_stale: config.auth_max_stale,
     })

@@ -81,6 +81,29 @@ async fn wait_for_encryption(cluster: &Cluster, i: usize) -> Value {
     .await
 }
 
+/// Returns the challenge that a client gets through a proxy that forwards only its `Host` header.
+async fn challenge_behind_bare_proxy(cluster: &Cluster) -> String {
+    let anonymous = cluster.client(0).anonymous();
+    let request = anonymous.request(reqwest::Method::GET, "/v2/");
+    let response = request.header("host", "a.example").send().await.unwrap();
+    let challenge = response.headers()["www-authenticate"].to_str().unwrap();
+    challenge.to_owned()
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_proxy_that_reports_no_scheme_gets_an_https_realm_unless_plain_http_is_allowed() {
+    let opt_in = ("ROADSTEAD_REGISTRY__ALLOW_PLAIN_HTTP", "true");
+    for (settings, scheme) in [
+        (&[PRODUCTION][..], "https"),
+        (&[PRODUCTION, opt_in], "http"),
+    ] {
+        let cluster = Cluster::start_with_accounts(1, settings).await;
+        let challenge = challenge_behind_bare_proxy(&cluster).await;
+        let realm = format!("realm=\"{scheme}://a.example/token");
+        assert!(challenge.contains(&realm), "{challenge}");
+    }
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn a_new_node_secures_its_peer_port_and_encrypts_with_a_generated_key() {
     let mut cluster = Cluster::start_with_accounts(1, &[PRODUCTION]).await;
@@ -153,6 +176,11 @@ async fn an_upgraded_single_node_secures_itself_and_finalize_asks_for_the_rest()
     start_alone(&mut cluster).await;
     assert_peer_port_is_closed(&cluster).await;
     wait_for_remedies(&cluster, &["allow_plain_http", "secrets encrypt"]).await;
+    let challenge = challenge_behind_bare_proxy(&cluster).await;
+    assert!(challenge.contains("http://a.example"), "{challenge}");
+    let upgrade = expect_success(&run(&cluster, 0, "upgrade show").await);
+    let changes = upgrade["changes"].to_string();
+    assert!(changes.contains("they must use HTTPS"), "{upgrade}");
     let refused = run(&cluster, 0, "upgrade finalize --yes").await;
     let reason = output_text(&refused);
     assert!(

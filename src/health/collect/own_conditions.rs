@@ -55,6 +55,7 @@ impl Sources {
             found.push((codes::STATES_DIFFER, message.to_owned()));
         }
         found.extend(self.login.proxy_conditions()?);
+        found.extend(self.login.plain_http_condition()?);
         found.extend(self.login.group_claim_condition()?);
         let refused = self.metadata.proposer().trials.warning();
         found.extend(refused.map(|it| (codes::COMMAND_REFUSED, it)));
