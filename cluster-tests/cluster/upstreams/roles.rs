@@ -8,6 +8,8 @@ use crate::harness::admin::{
 };
 use crate::harness::client::Image;
 use crate::harness::cluster::Cluster;
+use crate::harness::commands::{command, output_text};
+use crate::harness::images::run;
 use crate::harness::issuer::Issuer;
 use crate::harness::mock_upstream::{MockUpstream, PASSWORD, USER};
 use crate::upstreams::{pull, push_to_origin, wait_for_check_to_expire};
@@ -186,7 +188,17 @@ async fn anonymous_clients_use_the_credentials_only_if_the_operator_allows_it() 
     let path = "/api/v1/upstreams/corp";
     let settings = json!({"registry": upstream.url(), "user": USER, "password": PASSWORD});
     expect_ok(call(&admin, Method::PUT, path, &settings).await);
+    let warning = "every image under corp that is cached with the credentials of upstream corp";
+    for prefix in ["*", "corp"] {
+        let mut policy = command(&["policy", "set", prefix, "visibility=public", "--dry-run"]);
+        let preview = output_text(&run(policy.arg("--data-dir").arg(cluster.data_dir(0))));
+        assert!(preview.contains(warning), "{preview}");
+    }
     put_policy(&admin, "corp", json!({"visibility": "public"})).await;
+    // The other order of the two changes warns too.
+    expect_ok(call(&admin, Method::DELETE, path, &serde_json::Value::Null).await);
+    let added = expect_ok(call(&admin, Method::PUT, path, &settings).await);
+    assert!(added["effects"].to_string().contains(warning), "{added}");
     let assert_denied = async || {
         let response = anonymous.manifest("corp/app", "v2").await.unwrap();
         let body = response.text().await.unwrap();

@@ -3,7 +3,7 @@
 use std::io;
 
 use crate::model::conditions::{Condition, abridged, codes};
-use crate::model::policy::{ALL, is_under};
+use crate::model::policy::is_under;
 use crate::model::timestamp;
 use crate::model::upstream::Upstream;
 use crate::state::keys;
@@ -56,16 +56,8 @@ fn listed(names: &[String]) -> Option<String> {
     abridged(&Vec::from_iter(names.iter().map(String::as_str)))
 }
 
-/// Returns the policy prefix that covers all repositories of `upstream`.
-fn prefix_of(upstream: &Upstream) -> &str {
-    match upstream.prefix.as_str() {
-        "" => ALL,
-        prefix => prefix,
-    }
-}
-
 fn overlaps(upstream: &Upstream, prefix: &str) -> bool {
-    is_under(prefix_of(upstream), prefix) || is_under(prefix, prefix_of(upstream))
+    is_under(upstream.policy_prefix(), prefix) || is_under(prefix, upstream.policy_prefix())
 }
 
 /// Returns the upstreams whose anonymous fetches end when the upgrade is finalized.

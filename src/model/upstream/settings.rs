@@ -4,7 +4,7 @@ use std::fmt;
 use std::time::Duration;
 
 use crate::model::oci::{RepositoryName, Tag};
-use crate::model::policy::matches_glob;
+use crate::model::policy::{ALL, matches_glob};
 use crate::model::proto::state::v1::{Pin, UpstreamRecord};
 use crate::model::upstream::ecr::EcrApi;
 use crate::model::upstream::names::RemoteName;
@@ -120,6 +120,14 @@ pub(crate) fn check_token_hosts(hosts: &[String]) -> Result<(), UpstreamInvalid>
 }
 
 impl Upstream {
+    /// Returns the policy prefix that covers all repositories of this upstream.
+    pub(crate) fn policy_prefix(&self) -> &str {
+        match self.prefix.as_str() {
+            "" => ALL,
+            prefix => prefix,
+        }
+    }
+
     /// Validates the name and settings of an upstream.
     pub(crate) fn from_record(
         name: &str,

@@ -5,7 +5,7 @@ use std::io;
 
 use crate::api::admin::call::Caller;
 use crate::api::admin::effects::transition::{Transition, examples};
-use crate::model::policy::{Key, ancestors};
+use crate::model::policy::{Key, ancestors, is_under};
 use crate::model::proto::state::v1::AccountKind;
 use crate::state::keys;
 
@@ -99,6 +99,52 @@ pub(super) fn warnings(
                 .into_iter()
                 .map(|text| ("policies", prefix.to_owned(), text)),
         );
+    }
+    all.extend(opened_upstreams(change, &changed)?);
+    Ok(all)
+}
+
+/// Warns about each upstream with credentials whose cache the change opens to anonymous clients.
+/// `changed` has the prefixes whose anonymous access may differ.
+fn opened_upstreams(
+    change: &Transition,
+    changed: &BTreeSet<&str>,
+) -> io::Result<Vec<(&'static str, String, String)>> {
+    let (before, after, mut all) = (&change.before, &change.after, Vec::new());
+    for upstream in after.upstreams()? {
+        if !after.has_credentials_for(&upstream)? {
+            continue;
+        }
+        let had_credentials = match before.upstream(&upstream.name)? {
+            Some(old) => old.prefix == upstream.prefix && before.has_credentials_for(&old)?,
+            None => false,
+        };
+        let own = upstream.policy_prefix();
+        let cause = ancestors(own).find(|prefix| changed.contains(prefix));
+        let nested = changed.iter().copied();
+        let nested = nested.filter(|prefix| *prefix != own && is_under(prefix, own));
+        let scopes = nested.map(|prefix| (prefix, Some(prefix)));
+        for (scope, cause) in [(own, cause)].into_iter().chain(scopes) {
+            let parsed = scope.parse().map_err(io::Error::other)?;
+            let extent = after.anonymous_extent(&parsed)?;
+            let is_opened = if had_credentials {
+                extent.widens(&before.anonymous_extent(&parsed)?)
+            } else {
+                extent.networks.as_ref().is_none_or(|rule| !rule.is_empty())
+            };
+            if is_opened {
+                let (section, name) = match cause {
+                    Some(prefix) => ("policies", prefix),
+                    None => ("upstreams", upstream.name.as_str()),
+                };
+                let warning = format!(
+                    "anonymous clients can pull every image under {scope} that is cached with the \
+                     credentials of upstream {}, and later images of the same tags",
+                    upstream.name
+                );
+                all.push((section, name.to_owned(), warning));
+            }
+        }
     }
     Ok(all)
 }

@@ -113,7 +113,10 @@ impl Transition {
                         .to_owned(),
                 );
             }
-            all.entry(("upstreams", old.name)).or_default().warnings = warnings;
+            all.entry(("upstreams", old.name))
+                .or_default()
+                .warnings
+                .extend(warnings);
         }
         Ok(all)
     }
