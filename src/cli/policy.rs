@@ -71,8 +71,8 @@ pub enum Command {
         /// Show the effects, such as the tags and images that would be deleted, without changing the policy
         #[arg(long)]
         dry_run: bool,
-        /// Skip the confirmation of a change that makes repositories public, or that leaves `unsigned=refuse`
-        /// without a trusted key or signer
+        /// Confirm a change that leaves `unsigned=refuse` without a trusted key or signer, and skip the prompt
+        /// that a terminal gets before repositories become public
         #[arg(long)]
         yes: bool,
     },
@@ -90,8 +90,8 @@ pub enum Command {
         /// Show the effects, such as the tags and images that would be deleted, without changing the policy
         #[arg(long)]
         dry_run: bool,
-        /// Skip the confirmation of a change that makes repositories public, or that leaves `unsigned=refuse`
-        /// without a trusted key or signer
+        /// Confirm a change that leaves `unsigned=refuse` without a trusted key or signer, and skip the prompt
+        /// that a terminal gets before repositories become public
         #[arg(long)]
         yes: bool,
     },

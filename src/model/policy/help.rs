@@ -109,7 +109,7 @@ impl Key {
             Key::Unsigned => (
                 "allow, warn or refuse",
                 "allow",
-                "Action when a pulled image has no signature from a signed-by key or a signer. Has no effect without either",
+                "Action when a pulled image has no signature from a signed-by key or a signer. Without either, refuse denies every pull, and warn has no effect",
             ),
             Key::Delegate => (
                 "none, retention, audit or retention,audit",
