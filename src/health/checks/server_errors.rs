@@ -18,11 +18,12 @@ const OUTAGES: [Code; 8] = [
     codes::MAINTENANCE,
 ];
 /// The conditions that have an effect on requests, but cause no server error.
-const NO_EXPLANATIONS: [Code; 4] = [
+const NO_EXPLANATIONS: [Code; 5] = [
     codes::SERVER_ERRORS,
     codes::ADDRESS_UNREACHABLE,
     codes::REGISTRY_CERTIFICATE_INVALID,
     codes::FROZEN,
+    codes::NOTHING_TRUSTED,
 ];
 
 impl StatusInputs {

@@ -12,13 +12,17 @@ use crate::state::query::View;
 pub(super) fn check(view: &View, all: &mut Vec<Condition>) -> io::Result<()> {
     let untrusted = listed(&view.prefixes_without_trust()?);
     if view.has_safe_defaults()? {
-        all.extend(untrusted.map(|prefixes| {
-            let message = format!(
-                "every pull from {prefixes} is refused, because unsigned=refuse has no trusted key \
+        if let Some(prefixes) = untrusted {
+            let (code, scope) = if view.trusts_nothing()? {
+                (codes::NOTHING_TRUSTED, "any repository")
+            } else {
+                (codes::NO_TRUSTED_SIGNER, prefixes.as_str())
+            };
+            all.push(code.of_cluster(format!(
+                "every pull from {scope} is refused, because unsigned=refuse has no trusted key \
                  or signer there; set signed-by=@FILE, or run `roadstead signer add`"
-            );
-            codes::NO_TRUSTED_SIGNER.of_cluster(message)
-        }));
+            )));
+        }
         all.extend(held_back_tags(view)?);
         return Ok(());
     }
@@ -195,5 +199,32 @@ mod tests {
         replica.propose_ok(signer(json!(null)));
         assert!(checks_pulls(&replica).unwrap());
         assert!(conditions(&replica)[0].starts_with("no_trusted_signer: every pull from team "));
+    }
+
+    #[test]
+    fn status_says_that_pulls_fail_while_no_prefix_can_serve_one() {
+        use crate::model::policy::{Settings, Unsigned};
+        use crate::model::service::Availability::{No, Yes};
+        use crate::model::topology::NodeId;
+
+        let mut replica = Replica::with_version(COMMAND_VERSION);
+        for (prefix, unsigned, code, pulls) in [
+            ("team", Unsigned::Refuse, "no_trusted_signer", Yes),
+            ("*", Unsigned::Refuse, "nothing_trusted", No),
+            ("open", Unsigned::Allow, "no_trusted_signer", Yes),
+        ] {
+            let settings = Settings {
+                unsigned: Some(unsigned),
+                ..Default::default()
+            };
+            set_policy(&mut replica, prefix, (&settings).into());
+            let mut inputs = crate::health::tests::three_regions(&[1, 2, 3]);
+            inputs.is_for_admin = false;
+            check(&replica.view(), &mut inputs.stored_conditions).unwrap();
+            let verdict = inputs.verdict();
+            assert_eq!(verdict.conditions[0].code, code);
+            assert_eq!(inputs.service(&verdict.conditions, NodeId(2)).pulls, pulls);
+            assert_eq!(verdict.status.warnings.len(), usize::from(pulls == No));
+        }
     }
 }

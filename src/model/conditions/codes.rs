@@ -644,6 +644,14 @@ codes! {
         "Choose another one with `roadstead region prefer`.",
         "operate/regions.md",
     );
+    NOTHING_TRUSTED = Code::warning("nothing_trusted")
+    .with_cause("nothing_trusted", No, Yes)
+    .described(
+        "`*` has `unsigned=refuse`, and no prefix has a trusted key, a keyless signer or \
+         `unsigned=allow`, so no image can be pulled.",
+        "Set `signed-by`, run `roadstead signer add`, or set `unsigned=allow`.",
+        "administer/signatures.md#remove-a-key-or-signer",
+    );
     NO_TRUSTED_SIGNER = Code::warning("no_trusted_signer").for_admins().described(
         "A prefix has `unsigned=refuse`, but neither a trusted key nor a keyless signer, so its \
          images cannot be pulled.",

@@ -40,6 +40,18 @@ impl View {
         Ok(empty.map(|(prefix, _)| prefix).collect())
     }
 
+    /// Returns whether every repository refuses its pulls for a lack of trust.
+    pub(crate) fn trusts_nothing(&self) -> io::Result<bool> {
+        let is_any_exempt = self
+            .policies()?
+            .iter()
+            .any(|(_, set)| set.unsigned.is_some_and(|rule| rule != Unsigned::Refuse));
+        let refusing = self.trust_where_unsigned_is_refused()?;
+        Ok(!is_any_exempt
+            && self.lacks_trust(&Prefix::All)?
+            && refusing.iter().all(|(_, trust)| trust.is_empty()))
+    }
+
     /// Returns the prefixes that refuse every pull for a lack of trust, and did not in `before`.
     pub(crate) fn prefixes_closed_since(&self, before: &View) -> io::Result<Vec<String>> {
         if !self.has_safe_defaults()? {
