@@ -58,7 +58,7 @@ pub(crate) fn compare(
 ) -> io::Result<Standing> {
     let own = metadata.standing()?;
     let is_revoked = matches!(trust, Trust::Certificates(_))
-        && metadata.view().is_region_blocked(region.as_str())?;
+        && !metadata.view().may_be_rival(region.as_str())?;
     if other.lineage != own.lineage && !is_revoked {
         metadata.peers().record_rival(&own, other, false);
     }

@@ -182,7 +182,7 @@ fn may_belong_to(view: &View, wire: Option<&Wire>, lineage: &str) -> io::Result<
     Ok(match wire {
         Some(Wire::Tls(Some(certificate))) => match &certificate.bound {
             Some(binding) => binding.lineage == lineage,
-            None => !view.is_region_blocked(certificate.region.as_str())?,
+            None => view.may_be_rival(certificate.region.as_str())?,
         },
         Some(Wire::Plain) => true,
         Some(Wire::Tls(None)) | None => false,

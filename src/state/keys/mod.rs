@@ -37,6 +37,7 @@
 //! 4 STORE                      BucketRecord of the region that uses this store
 //! 0x88                         the replication rules that a restore or recovery paused, as JSON
 //! 0x89                         FailureDomainsRecord: the store on which each region depends
+//! 0x8a REGION                  (empty) a restore or recovery left this region's nodes behind
 //! x NODE                       the log index at which the node was permanently removed
 //! q NODE                       RequestsRecord
 //! p NODE SEQ                   the Outcome of a request

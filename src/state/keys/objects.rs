@@ -101,6 +101,10 @@ pub(crate) fn blocked_region(region: &str) -> Vec<u8> {
     with_name(b"2", region.as_bytes())
 }
 
+pub(crate) fn left_behind(region: &str) -> Vec<u8> {
+    with_name(b"\x8a", region.as_bytes())
+}
+
 pub(crate) const RESTORE: &[u8] = b"]";
 pub(crate) const SUSPECT_COMMANDS: &[u8] = b"{";
 pub(crate) const AWAITED_REGIONS: &[u8] = b"[";

@@ -61,20 +61,6 @@ impl Site {
             .push((dir, status["lineage"].as_str().unwrap().to_owned()));
     }
 
-    /// Gives up the awaited regions, and unblocks their names so that their old nodes are noticed.
-    async fn continue_alone(&self, machine: usize) {
-        let client = self.cluster.client(machine);
-        let list = eventually("the regions are listed", TIMEOUT, || {
-            client.json("/api/v1/regions")
-        })
-        .await;
-        give_up_lost_regions(&self.cluster, machine).await;
-        for region in list["awaited"].as_array().into_iter().flatten() {
-            let add = format!("region add {}", region.as_str().unwrap());
-            expect_success(&self.run(&add).await);
-        }
-    }
-
     /// The backup may be too old to list the running members, so the restore is not always refused.
     pub async fn restore_one(&mut self) {
         let is_current = self.backup.is_none();
@@ -122,7 +108,7 @@ impl Site {
             output_text(&output)
         );
         self.start_new_lineage(machine).await;
-        self.continue_alone(machine).await;
+        give_up_lost_regions(&self.cluster, machine).await;
         (self.members, self.before_recovery) = (vec![machine], None);
         self.settle().await;
 
@@ -174,7 +160,7 @@ impl Site {
         expect_success(&planned);
         expect_success(&apply(&self.cluster, &dir, survivor).await);
         self.start_new_lineage(survivor).await;
-        self.continue_alone(survivor).await;
+        give_up_lost_regions(&self.cluster, survivor).await;
         (self.members, self.before_recovery) = (vec![survivor], Some((lineage, members)));
         self.settle().await;
 

@@ -116,6 +116,11 @@ impl Apply<'_> {
             self.tx
                 .put(keys::blocked_region(node.region.as_str()), Vec::new());
         }
+        if node.target_role() != Role::Standby
+            && self.supports(version::VERSION_WITH_SAFE_DEFAULTS)?
+        {
+            self.tx.delete(keys::left_behind(node.region.as_str()));
+        }
         record.removing = self.index;
         self.tx.put_message(keys::node(id), &record);
         Ok(DONE)

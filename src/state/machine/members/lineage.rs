@@ -209,6 +209,9 @@ pub(crate) fn remember_regions(
         if node.id != founder && (node.removing == 0 || survivors.contains(region)) {
             regions.insert(region.to_owned(), RegionSettings::of(node, &nodes));
         }
+        if node.removing == 0 && region != founder_region.as_str() {
+            apply.tx.put(keys::left_behind(region), Vec::new());
+        }
     }
     // A cluster with one data region needs no second one, even if it is restored under another name.
     if counted.len() == 1 && !nodes.iter().any(|it| it.region == *founder_region) {

@@ -9,6 +9,7 @@ use pb::command::Body;
 use proptest::prelude::{Strategy, any, prop_oneof};
 
 use crate::state::machine::members::leaving::UNFINISHED_PUSH_WINDOW_MS;
+use crate::state::machine::members::lineage::remember_regions;
 use crate::state::machine::members::node_info::NodeInfo;
 use crate::state::machine::placement::placements::UnderReplicated;
 use crate::state::machine::tests::replica::*;
@@ -118,6 +119,27 @@ fn removal_blocks_the_name_from_version_14() {
             &[(1, 1), (2, 2), (4, 3)].map(|(id, r)| (id, r, Role::Voter)),
         );
         assert!(!replica.view().is_region_blocked("r3").unwrap());
+    }
+}
+
+#[test]
+fn a_region_that_was_left_behind_stays_a_possible_rival_until_it_is_removed() {
+    let mut replica = Replica::new();
+    let founder = "r1".parse().unwrap();
+    let before = Pending::new(&replica.tree);
+    let batch = remember_regions(&before, NodeId(1), &founder, &Default::default()).unwrap();
+    replica.tree.apply(batch).unwrap();
+    replica.propose_ok(drain(3));
+    replica.propose_ok(remove(3));
+    replica.set_members(&[1], &[(1, 1, Role::Voter)]);
+    for (region, may_be_rival) in [("r2", true), ("r3", false), ("r9", false)] {
+        replica.propose_ok(Body::BlockRegion(pb::BlockRegion {
+            region: region.to_owned(),
+            blocked: true,
+        }));
+        assert!(replica.view().is_region_blocked(region).unwrap());
+        let found = replica.view().may_be_rival(region).unwrap();
+        assert_eq!(found, may_be_rival, "{region}");
     }
 }
 

@@ -145,6 +145,13 @@ impl View {
         Ok(!has_active_node(&nodes, region))
     }
 
+    /// Returns whether a certificate from the operator's CA for `region` can show that another
+    /// lineage is running. Giving up a region that a restore left behind does not stop its old nodes.
+    pub(crate) fn may_be_rival(&self, region: &str) -> io::Result<bool> {
+        let is_left_behind = self.tree.get(&keys::left_behind(region))?.is_some();
+        Ok(is_left_behind || !self.is_region_blocked(region)?)
+    }
+
     /// Returns whether a stored token admits `node`. A standby token records only its last user,
     /// so it admits every node of its region.
     pub(crate) fn has_join_token(&self, node: NodeId, region: &str) -> io::Result<bool> {
