@@ -214,6 +214,11 @@ fn types() -> BTreeMap<&'static str, RoundTrip> {
         RecordFailureDomain FailureDomainsRecord NoteSighting SightingsRecord Sighting
         RecordBucket BucketRecord BucketClaim BlockRegion PutIssuerKeys UpdateInUse InUseRecord
         SetNetworks EncryptSecrets EncryptionRecord
+        SetRunningCache RunningCache SetTokenHosts SetAcrLogin ExtendRobot PrefixAdmin SetCiSession ExpectRegion
+        AwaitRegion RegionSettings MarkForeign ExpireImages MarkUnlisted RecordPaths Paths PathProbe NodeSetup
+        SecretProblem NodeSurvey NodeCounts NodeLogin Strings UpdateRunning Running RunningImage RecordFetch
+        FetchFailure RecordRetentionRun RetentionRun ConfirmRetentionRule SetFrozen SetBlock Block SetSigner
+        Signer SignerRules
         NoteScan NoteInspection ScanRecord ScanFailure
         Identity ProviderRecord MappedGroup LdapRecord WebhookRecord EventsRecord EventRecord
         RejectEvent ForgetRejections ResolvePendingTags ResolvedTag RejectedEventRecord

@@ -67,6 +67,11 @@ const RECORDS: &[fn(&[u8])] = records! {
     RecordFailureDomain FailureDomainsRecord
     RecordBucket BucketRecord BucketClaim BlockRegion NoteInspection PutIssuerKeys UpdateInUse InUseRecord
     SetNetworks EncryptSecrets EncryptionRecord
+    SetRunningCache RunningCache SetTokenHosts SetAcrLogin ExtendRobot PrefixAdmin SetCiSession ExpectRegion
+    AwaitRegion RegionSettings MarkForeign ExpireImages MarkUnlisted RecordPaths Paths PathProbe NodeSetup
+    SecretProblem NodeSurvey NodeCounts NodeLogin Strings UpdateRunning Running RunningImage RecordFetch
+    FetchFailure RecordRetentionRun RetentionRun ConfirmRetentionRule SetFrozen SetBlock Block SetSigner
+    Signer SignerRules
     ApplyConfiguration ConfigurationStep UpdateAccount
     NoteScan ScanRecord ScanFailure
     Identity ProviderRecord MappedGroup LdapRecord WebhookRecord EventsRecord EventRecord

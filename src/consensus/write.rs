@@ -25,8 +25,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::NodeId;
 use crate::net::peers::PeerError;
-use crate::state::machine::carrier::Decoded;
-use crate::state::machine::extension::Extension;
+use crate::state::machine::previous_release;
 use crate::state::machine::refusal::secrets_changed;
 use crate::state::machine::secrets::may_have_secrets;
 use crate::state::machine::version;
@@ -79,7 +78,7 @@ impl<'a> PendingRequest<'a> {
             request: Some(request),
             settled: in_flight.settled(),
             given_up: in_flight.abandoned(),
-            body: Some(body),
+            body: Some(previous_release::encode(body, version)),
         }
     }
 }
@@ -373,16 +372,15 @@ impl WritePath {
 /// Returns whether the command adds or deletes images or tags.
 fn changes_images(body: &Body) -> bool {
     matches!(
-        Decoded::from(body),
-        Decoded::Protobuf(
-            Body::PutManifest(_)
-                | Body::DeleteManifest(_)
-                | Body::DeleteTag(_)
-                | Body::DeleteBlob(_)
-                | Body::DeleteImages(_)
-                | Body::ExpireTags(_)
-                | Body::ExpireUntagged(_)
-                | Body::EmptyBin(_)
-        ) | Decoded::Extension(Extension::ExpireImages { .. })
+        body,
+        Body::PutManifest(_)
+            | Body::DeleteManifest(_)
+            | Body::DeleteTag(_)
+            | Body::DeleteBlob(_)
+            | Body::DeleteImages(_)
+            | Body::ExpireTags(_)
+            | Body::ExpireUntagged(_)
+            | Body::EmptyBin(_)
+            | Body::ExpireImages(_)
     )
 }

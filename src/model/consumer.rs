@@ -6,6 +6,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::model::node_survey::{Files, NodeLogin, NodeSurvey};
+use crate::model::proto::state::v1 as pb;
+use crate::model::wire::same_fields;
 
 /// The maximum number of addresses that one consumer probes.
 pub const MAX_ADDRESSES: usize = 32;
@@ -41,6 +43,8 @@ pub struct PathProbe {
     pub error: Option<String>,
 }
 
+same_fields!(PathProbe, pb::PathProbe: address, region, shared, error);
+
 /// What a reporter knows about the way in which its cluster's nodes pull.
 #[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -63,6 +67,8 @@ pub struct NodeSetup {
     pub survey: Option<NodeSurvey>,
 }
 
+same_fields!(NodeSetup, pb::NodeSetup: servers, hosts, unlisted, mirrors, address, pull_secrets, survey);
+
 impl NodeSetup {
     /// Returns whether the nodes that pull from this registry read the files that name `servers`.
     pub fn files(&self) -> Files {
@@ -82,6 +88,8 @@ pub struct SecretProblem {
     pub stops_pulls: bool,
 }
 
+same_fields!(SecretProblem, pb::SecretProblem: namespace, problem, stops_pulls);
+
 /// The stored form of a consumer's last probes.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
 pub struct PathRecord {
@@ -92,6 +100,8 @@ pub struct PathRecord {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub nodes: Option<NodeSetup>,
 }
+
+same_fields!(PathRecord, pb::Paths: lineage, probed_at_ms, probes, nodes);
 
 /// Whether a consumer can pull, from worst to best.
 #[derive(

@@ -35,3 +35,4 @@ pub(crate) mod units;
 pub(crate) mod upstream;
 pub(crate) mod validation;
 pub(crate) mod webhook;
+pub(crate) mod wire;

@@ -7,6 +7,8 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::model::access::Pattern;
+use crate::model::proto::state::v1 as pb;
+use crate::model::wire::{Wire, same_fields};
 
 /// The response header of `/healthz` with the address that network rules match for the client. It is
 /// `none` if the request came from a trusted proxy itself, which matches no rule.
@@ -31,6 +33,24 @@ impl Files {
     }
 }
 
+impl Wire<i32> for Files {
+    fn to_wire(self) -> i32 {
+        match self {
+            Files::Read => pb::HostFiles::Read.into(),
+            Files::Unknown => pb::HostFiles::Unknown.into(),
+            Files::Unread => pb::HostFiles::Unread.into(),
+        }
+    }
+
+    fn from_wire(number: i32) -> Self {
+        match pb::HostFiles::try_from(number).unwrap_or_default() {
+            pb::HostFiles::Read => Files::Read,
+            pb::HostFiles::Unknown => Files::Unknown,
+            pb::HostFiles::Unread => Files::Unread,
+        }
+    }
+}
+
 /// The numbers of nodes that read the installed files.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct NodeCounts {
@@ -38,6 +58,8 @@ pub struct NodeCounts {
     pub unknown: usize,
     pub total: usize,
 }
+
+same_fields!(NodeCounts, pb::NodeCounts: reading, unknown, total);
 
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
 #[serde(default)]
@@ -54,6 +76,8 @@ pub struct NodeSurvey {
     pub login: Option<NodeLogin>,
 }
 
+same_fields!(NodeSurvey, pb::NodeSurvey: files, counts, sources, login);
+
 /// The state of the tokens with which nodes log in to the mirror. For several nodes, each field has
 /// the worst value.
 #[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
@@ -69,6 +93,8 @@ pub struct NodeLogin {
     /// What is wrong with the token, in words that follow its name.
     pub problem: Option<String>,
 }
+
+same_fields!(NodeLogin, pb::NodeLogin: lifetime_seconds, expires_at_ms, patterns, problem);
 
 /// A node's token is renewed after this time, or earlier if Kubernetes grants a short lifetime.
 const MAX_RENEW_INTERVAL_MS: u64 = 15 * 60 * 1000;

@@ -7,6 +7,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::model::node_survey::Files;
 use crate::model::oci::{Digest, ImageName, Reference};
+use crate::model::proto::state::v1 as pb;
+use crate::model::wire::same_fields;
 
 /// The maximum number of running images in one report.
 pub const MAX_RUNNING_IMAGES: usize = 10_000;
@@ -21,6 +23,8 @@ pub struct RunningCache {
     /// The platforms to cache of those images. If empty, linux/amd64 and linux/arm64.
     pub platforms: Vec<String>,
 }
+
+same_fields!(RunningCache, pb::RunningCache: cache_running, platforms);
 
 impl RunningCache {
     pub fn effective_platforms(self) -> Vec<String> {
@@ -54,6 +58,8 @@ pub struct RunningImage {
     pub idle_workload: String,
 }
 
+same_fields!(RunningImage, pb::RunningImage: reference, digest, has_run, platforms, is_bootstrap, files, idle_workload);
+
 impl RunningImage {
     /// Identifies the image within its report.
     pub fn id(&self) -> String {
@@ -80,12 +86,16 @@ pub struct RunningRecord {
     pub failure: Option<FetchFailure>,
 }
 
+same_fields!(RunningRecord, pb::Running: image, host, is_own, local, since_ms, failure);
+
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize)]
 pub struct FetchFailure {
     pub error: String,
     pub attempts: u32,
     pub retry_at_ms: u64,
 }
+
+same_fields!(FetchFailure, pb::FetchFailure: error, attempts, retry_at_ms);
 
 impl RunningRecord {
     pub fn name(&self) -> Option<ImageName> {

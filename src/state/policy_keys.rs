@@ -10,7 +10,6 @@ use crate::model::policy::{Invalid, Key, KeyHelp, Prefix};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::state::keys;
-use crate::state::machine::extension::Extension;
 use crate::state::query::View;
 
 /// Every further key, in display order.
@@ -60,9 +59,11 @@ const FROZEN: FurtherKey = FurtherKey {
         Err(_) => Err("must be true or false".to_owned()),
     },
     needs_registry_admin: true,
-    storage: Storage::Extension(|prefix, value| Extension::SetFrozen {
-        prefix,
-        is_frozen: value.is_some(),
+    storage: Storage::Separate(|prefix, value| {
+        Step::SetFrozen(pb::SetFrozen {
+            prefix,
+            is_frozen: value.is_some(),
+        })
     }),
     prefixes: View::frozen_prefixes,
     effective: |view, name| {
@@ -120,7 +121,7 @@ pub(crate) enum Storage {
     /// Only the released command of `anonymous-from` can do that.
     WithPolicy(fn(String, Option<String>) -> pb::SetNetworks),
     /// The value has a record and a command of its own.
-    Extension(fn(String, Option<String>) -> Extension),
+    Separate(fn(String, Option<String>) -> Step),
 }
 
 /// A value, and the prefix that sets it.
@@ -154,7 +155,7 @@ impl FurtherKey {
     pub fn step(&self, prefix: &str, value: Option<String>) -> Step {
         match self.storage {
             Storage::WithPolicy(command) => Step::SetNetworks(command(prefix.to_owned(), value)),
-            Storage::Extension(command) => command(prefix.to_owned(), value).into(),
+            Storage::Separate(step) => step(prefix.to_owned(), value),
         }
     }
 }

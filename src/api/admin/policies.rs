@@ -27,6 +27,7 @@ use crate::model::policy::{Effective, Key, Prefix, Settings};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::state::View;
+use crate::state::machine::configuration::command_of;
 use crate::state::policy_keys::{AnyKey, FURTHER_KEYS, FurtherKey, Storage};
 use crate::util::audit::Outcome;
 use crate::util::budget::Budget;
@@ -466,13 +467,15 @@ async fn change(
             }
             // No released command can carry this key with the others. `describe_change` has tried
             // all of the commands together, so none is refused for the request's content.
-            Storage::Extension(command) => {
+            Storage::Separate(step) => {
                 let detail = format!(
                     "{}={}",
                     key.name,
                     value.as_deref().unwrap_or(key.help.default)
                 );
-                let command = command(name.clone(), value.clone()).into();
+                let command = command_of(step(name.clone(), value.clone()));
+                let command =
+                    command.ok_or_else(|| std::io::Error::other("the step has no command"))?;
                 caller.commit(action, prefix, detail, command).await?;
             }
         }

@@ -7,8 +7,7 @@ use crate::model::proto::state::v1::command::Body;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::model::proto::state::v1::entry::Payload;
 use crate::state::machine::access::authority::changes_access;
-use crate::state::machine::carrier::Decoded;
-use crate::state::machine::extension::Extension;
+use crate::state::machine::json_commands::decode;
 
 pub fn body(entry: &pb::Entry) -> Option<&Body> {
     match &entry.payload {
@@ -35,9 +34,8 @@ fn variant(value: &impl Debug) -> String {
 
 /// Returns the name of the entry's command, such as `PutManifest`, or else of its payload.
 pub fn kind(entry: &pb::Entry) -> String {
-    match body(entry).map(Decoded::from) {
-        Some(Decoded::Protobuf(it)) => variant(it),
-        Some(Decoded::Extension(it)) => variant(&it),
+    match body(entry) {
+        Some(body) => variant(&decode(body)),
         None => entry.payload.as_ref().map(variant).unwrap_or_default(),
     }
 }
@@ -47,32 +45,28 @@ pub fn may_revoke(entry: &pb::Entry) -> bool {
     let Some(body) = body(entry) else {
         return false;
     };
-    match Decoded::from(body) {
-        Decoded::Extension(it) => {
-            matches!(it, Extension::SetBlock { .. } | Extension::SetSigner { .. })
-        }
-        Decoded::Protobuf(it) => {
-            changes_access(it)
-                || matches!(
-                    it,
-                    Body::SetPassword(_)
-                        | Body::SignIn(_)
-                        | Body::SetNetworks(_)
-                        | Body::PutSigningKey(_)
-                        | Body::PutIssuerKeys(_)
-                        | Body::SetPolicy(_)
-                        | Body::UnsetPolicy(_)
-                        | Body::ChangeDelegatedPolicy(_)
-                        | Body::ApplyConfiguration(_)
-                        | Body::PutUpstream(_)
-                        | Body::RemoveUpstream(_)
-                        | Body::RemoveScanner(_)
-                        | Body::RevokeJoinToken(_)
-                        | Body::BlockRegion(_)
-                        | Body::Remove(_)
-                )
-        }
-    }
+    let body = decode(body);
+    changes_access(&body)
+        || matches!(
+            *body,
+            Body::SetPassword(_)
+                | Body::SignIn(_)
+                | Body::SetNetworks(_)
+                | Body::PutSigningKey(_)
+                | Body::PutIssuerKeys(_)
+                | Body::SetPolicy(_)
+                | Body::UnsetPolicy(_)
+                | Body::ChangeDelegatedPolicy(_)
+                | Body::ApplyConfiguration(_)
+                | Body::PutUpstream(_)
+                | Body::RemoveUpstream(_)
+                | Body::RemoveScanner(_)
+                | Body::RevokeJoinToken(_)
+                | Body::BlockRegion(_)
+                | Body::Remove(_)
+                | Body::SetBlock(_)
+                | Body::SetSigner(_)
+        )
 }
 
 /// Describes an entry that pushes a manifest. Its text may be corrupt, so it is escaped.
@@ -87,29 +81,19 @@ pub fn describe_push(entry: &pb::Entry) -> Option<String> {
     Some(format!("push of {}", name.escape_debug()))
 }
 
-fn describe_extension(extension: &Extension) -> String {
-    match extension {
-        Extension::SetBlock {
-            digest,
-            block: Some(_),
-        } => format!("block of {digest}"),
-        Extension::SetSigner { name, .. } => format!("change of signer {name}"),
-        other => variant(other),
-    }
-}
-
 fn describe_step(step: &Step) -> String {
-    match Decoded::from(step) {
-        Decoded::Extension(it) => describe_extension(&it),
-        Decoded::Protobuf(Step::RemoveAccount(it)) => format!("revocation of {}", it.name),
-        Decoded::Protobuf(Step::UpdateAccount(it)) => format!("change of account {}", it.name),
-        Decoded::Protobuf(other) => variant(other),
+    match step {
+        Step::RemoveAccount(remove) => format!("revocation of {}", remove.name),
+        Step::UpdateAccount(update) => format!("change of account {}", update.name),
+        Step::SetBlock(set) if set.block.is_some() => format!("block of {}", set.digest),
+        Step::SetSigner(set) => format!("change of signer {}", set.name),
+        other => variant(other),
     }
 }
 
 /// Describes an entry whose loss an operator must make up for: a push, a deletion or a change of access.
 pub fn describe_change(entry: &pb::Entry) -> Option<String> {
-    let text = match body(entry)? {
+    let text = match &*decode(body(entry)?) {
         Body::PutManifest(_) => return describe_push(entry),
         Body::DeleteTag(it) => format!("deletion of {}:{}", it.repository, it.tag),
         Body::DeleteManifest(it) => format!("deletion of {}@{}", it.repository, it.digest),
@@ -144,10 +128,9 @@ pub fn describe_change(entry: &pb::Entry) -> Option<String> {
         .join(", "),
         Body::DeleteImages(_) | Body::SetHold(_) => kind(entry),
         _ if !may_revoke(entry) => return None,
-        other => match Decoded::from(other) {
-            Decoded::Extension(it) => describe_extension(&it),
-            Decoded::Protobuf(it) => variant(it),
-        },
+        Body::SetBlock(set) if set.block.is_some() => format!("block of {}", set.digest),
+        Body::SetSigner(set) => format!("change of signer {}", set.name),
+        other => variant(other),
     };
     Some(text.escape_debug().to_string())
 }

@@ -18,8 +18,8 @@ use crate::model::oci::signature_tag;
 use crate::model::policy::RetentionDecision;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
+use crate::model::wire::Wire;
 use crate::state::machine::COMMAND_VERSION;
-use crate::state::machine::extension::Extension;
 use crate::util::tuning::Tuning;
 
 impl State {
@@ -332,7 +332,10 @@ fn only_pushes_under_unchanged_conditions_excuse_deletions() {
             .unwrap()
             .run_of(&prefix),
     );
-    state.write(Extension::RecordRetentionRun { prefix, run }.into());
+    state.write(Body::RecordRetentionRun(pb::RecordRetentionRun {
+        prefix,
+        run: run.to_wire(),
+    }));
     let is_stopped = |state: &State, now_ms| {
         traffic::needs_confirmation(&state.view(), &[state.plan()], now_ms).unwrap()
     };
@@ -354,7 +357,10 @@ fn a_rule_that_matches_no_tag_waits_for_a_confirmation() {
     };
     let confirm = |state: &mut State, keep: &str| {
         let (prefix, keep) = (state.plan().from.unwrap(), keep.to_owned());
-        state.write(Extension::ConfirmRetentionRule { prefix, keep }.into());
+        state.write(Body::ConfirmRetentionRule(pb::ConfirmRetentionRule {
+            prefix,
+            keep,
+        }));
     };
     let mut state = State::of_version(16);
     state.set_keep("10");

@@ -16,7 +16,9 @@ use crate::jobs::retention::plan::{Plan, Totals, due_tags};
 use crate::model::oci::{Algorithm, Digest, RepositoryName};
 use crate::model::policy::{Keep, ancestors};
 use crate::model::proto::state::v1 as pb;
-use crate::state::machine::extension::{Extension, RetentionRun};
+use crate::model::proto::state::v1::command::Body;
+use crate::model::wire::Wire;
+use crate::state::machine::deletion::expired_tags::RetentionRun;
 use crate::state::{Provenance, View};
 
 /// The largest change of `clock_offset_ms` that does not count as a change of the clock. The offset
@@ -165,10 +167,11 @@ pub(super) async fn record(
     prefix: String,
     run: Option<RetentionRun>,
 ) -> io::Result<()> {
-    let command = Extension::RecordRetentionRun { prefix, run };
-    submit(metadata, command.into())
-        .await
-        .map_err(io::Error::other)?;
+    let command = Body::RecordRetentionRun(pb::RecordRetentionRun {
+        prefix,
+        run: run.to_wire(),
+    });
+    submit(metadata, command).await.map_err(io::Error::other)?;
     Ok(())
 }
 
@@ -181,10 +184,8 @@ pub(crate) async fn approve(
 ) -> io::Result<()> {
     if metadata.view().is_rule_unconfirmed(&prefix)? {
         let prefix = prefix.clone();
-        let confirm = Extension::ConfirmRetentionRule { prefix, keep };
-        submit(metadata, confirm.into())
-            .await
-            .map_err(io::Error::other)?;
+        let confirm = Body::ConfirmRetentionRule(pb::ConfirmRetentionRule { prefix, keep });
+        submit(metadata, confirm).await.map_err(io::Error::other)?;
     }
     record(metadata, prefix, Some(run)).await
 }

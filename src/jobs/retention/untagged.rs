@@ -15,10 +15,10 @@ use crate::jobs::retention::protection_delay::ProtectionDelay;
 use crate::jobs::retention::untagged_period::{Clock, UntaggedPeriod};
 use crate::model::oci::{RepositoryName, Tag};
 use crate::model::policy::{Prefix, PullCoverage};
+use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::state::View;
 use crate::state::machine::MAX_UNTAGGED_PER_ENTRY;
-use crate::state::machine::extension::Extension;
 use crate::state::query::Untagged;
 use crate::util::audit::{Audit, Event, Outcome};
 use crate::util::clock::milliseconds;
@@ -212,8 +212,11 @@ fn command(
     days: u32,
     batch: &[&Untagged],
 ) -> Body {
-    let manifests = batch.iter().map(|it| (it.digest.to_string(), it.since_ms));
-    Body::from(Extension::ExpireImages {
+    let manifests = batch.iter().map(|manifest| pb::Untagged {
+        digest: manifest.digest.to_string(),
+        since_ms: manifest.since_ms,
+    });
+    Body::ExpireImages(pb::ExpireImages {
         repository: repository.to_string(),
         manifests: manifests.collect(),
         days,

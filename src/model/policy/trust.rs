@@ -8,7 +8,9 @@ use sha2::{Digest, Sha256};
 use crate::model::policy::effective::Effective;
 use crate::model::policy::prefix::Prefix;
 use crate::model::policy::signers::Signers;
+use crate::model::proto::state::v1 as pb;
 use crate::model::timestamp;
+use crate::model::wire::same_fields;
 
 /// The certificates that a keyless signer accepts. Stored as JSON.
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
@@ -24,6 +26,8 @@ pub(crate) struct SignerRules {
     /// The digest of [`KeylessSigner::roots`].
     pub roots_digest: String,
 }
+
+same_fields!(SignerRules, pb::SignerRules: prefix, issuer, identity, source_repository, provenance, roots_digest);
 
 impl SignerRules {
     /// Returns the field and the fault of patterns that only a signer of an earlier release may keep.

@@ -5,9 +5,10 @@
 
 use crate::blobs::foreign;
 use crate::model::conditions::codes;
+use crate::model::proto::state::v1 as pb;
+use crate::model::proto::state::v1::command::Body;
 use crate::registry::error::Error;
 use crate::registry::storage::backend::StorageBackend;
-use crate::state::machine::extension::Extension;
 use crate::util::budget::Budget;
 use crate::util::disk_io::may_block;
 
@@ -30,8 +31,8 @@ impl StorageBackend {
             return Ok(());
         };
         let store = own.store.0;
-        let command = Extension::MarkForeign { store, is_foreign };
-        node.commit(command.into(), Budget::default()).await?;
+        let command = Body::MarkForeign(pb::MarkForeign { store, is_foreign });
+        node.commit(command, Budget::default()).await?;
         // The local state may lag behind the commit. The next round then removes the file.
         if !is_foreign || node.view().has_foreign_blobs(own.store)? {
             may_block(|| foreign::set_marked(node.blobs.root(), false))?;

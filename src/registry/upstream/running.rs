@@ -14,15 +14,17 @@ use futures_util::future::join_all;
 
 use crate::model::consumer::MAX_TEXT_CHARS;
 use crate::model::oci::{ImageName, Reference};
+use crate::model::proto::state::v1 as pb;
+use crate::model::proto::state::v1::command::Body;
 use crate::model::running::{FetchFailure, RunningRecord};
 use crate::model::upstream::Upstream;
+use crate::model::wire::Wire;
 use crate::registry::error::Error;
 use crate::registry::upstream::backlog::Job;
 use crate::registry::upstream::cache::UpstreamCache;
 use crate::registry::upstream::origin::{Origin, upstream_error};
 use crate::registry::upstream::pins::REFRESH_TIMEOUT;
 use crate::registry::upstream::store::MAX_MANIFESTS;
-use crate::state::machine::extension::Extension;
 use crate::util::backoff::Backoff;
 use crate::util::budget::Budget;
 use crate::util::loops::Loop;
@@ -141,12 +143,12 @@ impl UpstreamCache {
                 retry_at_ms,
             });
             if failure != record.failure {
-                let command = Extension::RecordFetch {
+                let command = Body::RecordFetch(pb::RecordFetch {
                     name: report,
                     id: record.image.id(),
-                    failure,
-                };
-                self.node.commit(command.into(), Budget::default()).await?;
+                    failure: failure.to_wire(),
+                });
+                self.node.commit(command, Budget::default()).await?;
             }
             tokio::time::sleep(interval / MAX_IMAGES_PER_ROUND as u32).await;
         }

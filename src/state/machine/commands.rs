@@ -12,12 +12,10 @@ use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::NodeId;
 use crate::state::keys;
 use crate::state::machine::applied::applied_record;
-use crate::state::machine::carrier::Decoded;
 use crate::state::machine::context::{Apply, DONE, Decision, catch_refusal};
-use crate::state::machine::extension::Extension;
-use crate::state::machine::refusal;
 use crate::state::machine::transaction::Pending;
 use crate::state::machine::version::COMMAND_VERSION;
+use crate::state::machine::{json_commands, refusal};
 
 /// The result of applying one log entry.
 pub struct Applied {
@@ -72,59 +70,6 @@ pub fn apply(before: &Pending, entry: &pb::Entry) -> Result<Applied, ApplyError>
 }
 
 impl Apply<'_> {
-    pub(super) fn extension(&mut self, extension: Extension) -> Decision {
-        match extension {
-            Extension::MarkUnlisted {
-                name,
-                images,
-                grace_ms,
-            } => self.mark_unlisted(&name, &images, grace_ms),
-            Extension::ExpectRegion { region, settings } => self.expect_region(&region, settings),
-            Extension::MarkForeign { store, is_foreign } => {
-                self.mark_foreign(NodeId(store), is_foreign)
-            }
-            Extension::RecordPaths {
-                name,
-                reporter,
-                paths,
-            } => self.record_paths(&name, &reporter, &paths),
-            Extension::SetCiSession { name, seconds } => self.set_ci_session(&name, seconds),
-            Extension::ExtendRobot {
-                name,
-                expires_at_ms,
-                prefix_admin,
-            } => self.extend_robot(&name, expires_at_ms, prefix_admin),
-            Extension::AwaitRegion { region, settings } => self.await_region(&region, settings),
-            Extension::UpdateRunning {
-                name,
-                reporter,
-                added,
-                removed,
-            } => self.update_running(&name, &reporter, &added, &removed),
-            Extension::RecordFetch { name, id, failure } => self.record_fetch(&name, &id, failure),
-            Extension::SetAcrLogin { name, is_enabled } => self.set_acr_login(&name, is_enabled),
-            Extension::ExpireImages {
-                repository,
-                manifests,
-                days,
-                at_ms,
-            } => self.expire_images(repository, manifests, days, at_ms),
-            Extension::SetTokenHosts { name, hosts } => self.set_token_hosts(&name, &hosts),
-            Extension::SetRunningCache { name, settings } => {
-                self.set_running_cache(&name, &settings)
-            }
-            Extension::SetFrozen { prefix, is_frozen } => self.set_frozen(&prefix, is_frozen),
-            Extension::SetBlock { digest, block } => self.set_block(&digest, block),
-            Extension::SetSigner { name, signer } => self.set_signer(&name, signer),
-            Extension::ConfirmRetentionRule { prefix, keep } => {
-                self.confirm_retention_rule(&prefix, &keep)
-            }
-            Extension::RecordRetentionRun { prefix, run } => {
-                self.record_retention_run(&prefix, run)
-            }
-        }
-    }
-
     fn command(&mut self, command: &pb::Command) -> Result<pb::Outcome, ApplyError> {
         let unknown = ApplyError::Unknown { index: self.index };
         if command.version > COMMAND_VERSION {
@@ -133,6 +78,7 @@ impl Apply<'_> {
         let Some(body) = &command.body else {
             return Err(unknown);
         };
+        let body = &*json_commands::decode(body);
         self.version = command.version;
         if let Body::Tick(tick) = body {
             self.tick(tick)?;
@@ -141,15 +87,10 @@ impl Apply<'_> {
         if let Some(outcome) = self.deduplicate(command, body)? {
             return Ok(outcome);
         }
-        let unencrypted = self.refuse_unencrypted(body)?;
-        let decision = match Decoded::from(body) {
-            _ if unencrypted => Err(refusal::secrets_changed().into()),
-            Decoded::Protobuf(body) => self.protobuf_command(command, body),
-            Decoded::Extension(extension) => self.atomically(|apply| {
-                let signers = apply.signers()?;
-                let result = apply.extension(extension)?;
-                apply.check_signatures_enforced(&signers).map(|()| result)
-            }),
+        let decision = if self.refuse_unencrypted(body)? {
+            Err(refusal::secrets_changed().into())
+        } else {
+            self.dispatch(command, body)
         };
         let decision = catch_refusal(decision)?;
         self.release_deleted_object(body)?;
@@ -167,7 +108,7 @@ impl Apply<'_> {
         }
     }
 
-    fn protobuf_command(&mut self, command: &pb::Command, body: &Body) -> Decision {
+    fn dispatch(&mut self, command: &pb::Command, body: &Body) -> Decision {
         match body {
             Body::EncryptSecrets(encrypt) => self.encrypt_secrets(encrypt),
             Body::CreateCluster(create) => self.create_cluster(create),
@@ -266,6 +207,24 @@ impl Apply<'_> {
             Body::ForgetHistory(forget) => self.forget_history(forget),
             Body::MigrateProvenance(_) => self.migrate_provenance(),
             Body::RecordSync(record) => self.record_sync(record),
+            Body::ExpectRegion(expect) => self.expect_region(expect),
+            Body::AwaitRegion(awaited) => self.await_region(awaited),
+            Body::MarkForeign(mark) => self.mark_foreign(mark),
+            Body::MarkUnlisted(mark) => self.mark_unlisted(mark),
+            Body::RecordPaths(record) => self.record_paths(record),
+            Body::UpdateRunning(update) => self.update_running(update),
+            Body::RecordFetch(record) => self.record_fetch(record),
+            Body::SetRunningCache(set) => self.set_running_cache(set),
+            Body::SetTokenHosts(set) => self.set_token_hosts(set),
+            Body::SetAcrLogin(set) => self.set_acr_login(set),
+            Body::SetFrozen(set) => self.set_frozen(set),
+            Body::SetBlock(set) => self.set_block(set),
+            Body::SetSigner(set) => self.set_signer_checked(set),
+            Body::RecordRetentionRun(record) => self.record_retention_run(record),
+            Body::ConfirmRetentionRule(confirm) => self.confirm_retention_rule(confirm),
+            Body::ExpireImages(expire) => self.atomically(|apply| apply.expire_images(expire)),
+            Body::SetCiSession(set) => self.set_ci_session(set),
+            Body::ExtendRobot(extend) => self.atomically(|apply| apply.extend_robot(extend)),
             // The proposer has compared its blob files with the records since it started.
             Body::Listed(_) => self.record_inventory_complete(),
             // The leader declares a node unreachable (`Gone`), or the node has returned (`Back`).

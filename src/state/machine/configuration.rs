@@ -14,9 +14,7 @@ use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::state::keys;
 use crate::state::machine::access::accounts::{namespace_refusal, parse_grants};
 use crate::state::machine::access::groups::MAX_GROUPS_PER_USER;
-use crate::state::machine::carrier::Decoded;
 use crate::state::machine::context::{Apply, DONE, Decision, catch_refusal};
-use crate::state::machine::extension::Extension;
 use crate::state::machine::refusal::{self, Refusal};
 use crate::state::machine::version;
 
@@ -24,17 +22,8 @@ use crate::state::machine::version;
 pub type StepRefusal = (Option<usize>, Refusal);
 
 /// Returns the key of the object that `step` changes, if that object can be managed.
-fn object_key(step: &Decoded<Step>) -> Option<Vec<u8>> {
-    match step {
-        Decoded::Protobuf(step) => Some(protobuf_key(step)),
-        Decoded::Extension(Extension::SetSigner { name, .. }) => Some(keys::signer(name)),
-        // A block is never managed, so pruning cannot lift it.
-        Decoded::Extension(_) => None,
-    }
-}
-
-fn protobuf_key(step: &Step) -> Vec<u8> {
-    match step {
+fn object_key(step: &Step) -> Option<Vec<u8>> {
+    Some(match step {
         Step::PutAccount(put) => keys::account(&put.name),
         Step::UpdateAccount(update) => keys::account(&update.name),
         Step::RemoveAccount(remove) => keys::account(&remove.name),
@@ -53,7 +42,38 @@ fn protobuf_key(step: &Step) -> Vec<u8> {
         Step::RemoveProvider(remove) => keys::provider(&remove.name),
         Step::PutReplicationRule(put) => keys::replication_rule(&put.name),
         Step::RemoveReplicationRule(remove) => keys::replication_rule(&remove.name),
-    }
+        Step::SetSigner(set) => keys::signer(&set.name),
+        // A block is never managed, so pruning cannot lift it.
+        Step::SetBlock(_)
+        | Step::SetFrozen(_)
+        | Step::SetCiSession(_)
+        | Step::SetAcrLogin(_)
+        | Step::SetRunningCache(_)
+        | Step::SetTokenHosts(_) => return None,
+    })
+}
+
+/// Returns the command that does what `step` does, without making its object managed.
+pub(crate) fn command_of(step: Step) -> Option<Body> {
+    Some(match step {
+        Step::PutAccount(put) => Body::PutAccount(put),
+        Step::RemoveAccount(remove) => Body::RemoveAccount(remove),
+        Step::PutUpstream(put) => Body::PutUpstream(put),
+        Step::RemoveUpstream(remove) => Body::RemoveUpstream(remove),
+        Step::PutWebhook(put) => Body::PutWebhook(put),
+        Step::PutScanner(put) => Body::PutScanner(put),
+        Step::RemoveScanner(remove) => Body::RemoveScanner(remove),
+        Step::PutProvider(put) => Body::PutProvider(put),
+        Step::PutReplicationRule(put) => Body::PutReplicationRule(put),
+        Step::SetRunningCache(set) => Body::SetRunningCache(set),
+        Step::SetTokenHosts(set) => Body::SetTokenHosts(set),
+        Step::SetAcrLogin(set) => Body::SetAcrLogin(set),
+        Step::SetFrozen(set) => Body::SetFrozen(set),
+        Step::SetBlock(set) => Body::SetBlock(set),
+        Step::SetSigner(set) => Body::SetSigner(set),
+        Step::SetCiSession(set) => Body::SetCiSession(set),
+        _ => return None,
+    })
 }
 
 impl Apply<'_> {
@@ -75,10 +95,10 @@ impl Apply<'_> {
         let previous = checks_end.then(|| self.all_requirements()).transpose()?;
         let mut changed = Vec::new();
         for (position, step) in command.steps.iter().enumerate() {
-            let Some(body) = step.body.as_ref().map(Decoded::from) else {
+            let Some(body) = &step.body else {
                 return Ok(Some((Some(position), refusal::empty_step())));
             };
-            changed.push(object_key(&body));
+            changed.push(object_key(body));
             let decision = self.configuration_step(body, step.prune, !checks_end);
             if let Err(refusal) = catch_refusal(decision)? {
                 return Ok(Some((Some(position), refusal)));
@@ -121,13 +141,8 @@ impl Apply<'_> {
     }
 
     /// Runs a step, and records whether its object is managed.
-    fn configuration_step(
-        &mut self,
-        step: Decoded<Step>,
-        prune: bool,
-        checks_ack: bool,
-    ) -> Decision {
-        let Some(key) = object_key(&step) else {
+    fn configuration_step(&mut self, step: &Step, prune: bool, checks_ack: bool) -> Decision {
+        let Some(key) = object_key(step) else {
             return self.run_step(step, checks_ack);
         };
         if prune && !self.tx.has(&keys::managed(&key))? {
@@ -143,11 +158,7 @@ impl Apply<'_> {
         Ok(decision)
     }
 
-    fn run_step(&mut self, step: Decoded<Step>, checks_ack: bool) -> Decision {
-        let step = match step {
-            Decoded::Protobuf(step) => step,
-            Decoded::Extension(extension) => return self.extension(extension),
-        };
+    fn run_step(&mut self, step: &Step, checks_ack: bool) -> Decision {
         match step {
             Step::PutAccount(put) => self.put_account(put),
             Step::UpdateAccount(update) => self.update_account(update),
@@ -170,6 +181,13 @@ impl Apply<'_> {
             Step::RemoveProvider(remove) => self.remove_provider(remove),
             Step::PutReplicationRule(put) => self.put_replication_rule(put),
             Step::RemoveReplicationRule(remove) => self.remove_replication_rule(remove),
+            Step::SetRunningCache(set) => self.set_running_cache(set),
+            Step::SetTokenHosts(set) => self.set_token_hosts(set),
+            Step::SetAcrLogin(set) => self.set_acr_login(set),
+            Step::SetFrozen(set) => self.set_frozen(set),
+            Step::SetBlock(set) => self.set_block(set),
+            Step::SetSigner(set) => self.set_signer(set),
+            Step::SetCiSession(set) => self.set_ci_session(set),
         }
     }
 

@@ -10,17 +10,17 @@
 
 pub(crate) mod access;
 pub(crate) mod applied;
-pub(crate) mod carrier;
 pub(crate) mod commands;
-mod configuration;
+pub(crate) mod configuration;
 pub(crate) mod context;
 pub(crate) mod deletion;
-pub(crate) mod extension;
 pub(crate) mod hash;
 pub(crate) mod images;
 pub(crate) mod integrations;
+pub(crate) mod json_commands;
 pub(crate) mod members;
 pub(crate) mod placement;
+pub(crate) mod previous_release;
 pub(crate) mod reads;
 pub(crate) mod refusal;
 mod requests;

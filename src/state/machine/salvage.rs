@@ -340,7 +340,7 @@ impl Apply<'_> {
         let mut block = self.block(digest)?.unwrap_or_default();
         block.parts.push(part.to_string());
         self.tx.put_json(keys::block(digest), &block)?;
-        catch_refusal(self.set_block(&digest.to_string(), Some(block))).map(drop)
+        self.store_block(digest, block)
     }
 
     /// Creates a tag unless it exists. Returns false if its manifest is lost.

@@ -107,6 +107,9 @@ pub(crate) const VERSION_WITH_RULE_CONFIRMATIONS: u32 = 17;
 /// Enables the defaults that delete more, or can stop clients that worked with 0.8.0.
 pub(crate) const VERSION_WITH_SAFE_DEFAULTS: u32 = 19;
 
+/// Every command is protobuf. Before, some are [JSON](crate::state::machine::json_commands).
+pub(crate) const VERSION_WITH_PROTOBUF_COMMANDS: u32 = 19;
+
 /// Returns the cluster version, which is the highest command version that may be proposed.
 pub fn of_cluster(record: &pb::ClusterRecord) -> u32 {
     match record.version {

@@ -28,7 +28,6 @@ use crate::model::access::{AccountName, Grant};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::AccountKind;
 use crate::model::proto::state::v1::command::Body as Command;
-use crate::state::machine::extension::Extension;
 use crate::state::query::View;
 use crate::state::query::accounts::Account;
 use crate::util::budget::Budget;
@@ -298,10 +297,10 @@ async fn create(
     caller
         .commit(&action, &name, detail.join(" "), command)
         .await?;
-    if let Some((command, seconds)) = session.zip(session_seconds) {
-        let detail = format!("session={seconds}s");
+    if let Some(session) = session {
+        let detail = format!("session={}s", session.seconds);
         caller
-            .commit("ci-update", &name, detail, command.into())
+            .commit("ci-update", &name, detail, Command::SetCiSession(session))
             .await?;
     }
     let made = Made {
@@ -423,14 +422,17 @@ async fn extend(
     };
     let consent = consent::require(&api, &caller, query, check).await?;
     let authority = caller.authority();
-    let command = Extension::ExtendRobot {
+    let command = Command::ExtendRobot(pb::ExtendRobot {
         name: name.clone(),
         expires_at_ms,
-        prefix_admin: (!authority.everything).then_some((authority.actor, authority.patterns)),
-    };
+        prefix_admin: (!authority.everything).then_some(pb::PrefixAdmin {
+            actor: authority.actor,
+            patterns: authority.patterns,
+        }),
+    });
     let detail = format!("valid for {seconds} s{consent}");
     let index = caller
-        .commit("token-extend", &name, detail, command.into())
+        .commit("token-extend", &name, detail, command)
         .await?;
     Ok(Json(Changed { name, index }))
 }

@@ -7,8 +7,9 @@ use crate::api::admin::configuration::kind::{
 };
 use crate::api::types::BlockSpec;
 use crate::model::oci::Digest;
+use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
-use crate::state::machine::extension::Extension;
+use crate::model::wire::Wire;
 use crate::state::machine::images::blocks::BlockRecord;
 use crate::state::{View, keys};
 
@@ -86,26 +87,20 @@ impl Kind for BlockSpec {
             at_ms: old.map_or(object.context.now_ms, |old| old.at_ms),
             parts: Vec::new(),
         };
-        let block = (!self.lifted).then(|| record.clone());
+        let block = (!self.lifted).then(|| record.clone().to_wire());
         Ok((
             record,
-            vec![
-                Extension::SetBlock {
-                    digest: digest.to_string(),
-                    block,
-                }
-                .into(),
-            ],
+            vec![Step::SetBlock(pb::SetBlock {
+                digest: digest.to_string(),
+                block,
+            })],
         ))
     }
 
     fn remove(_: &Context, digest: String, _: &BlockRecord) -> io::Result<Vec<Step>> {
-        Ok(vec![
-            Extension::SetBlock {
-                digest,
-                block: None,
-            }
-            .into(),
-        ])
+        Ok(vec![Step::SetBlock(pb::SetBlock {
+            digest,
+            block: None,
+        })])
     }
 }

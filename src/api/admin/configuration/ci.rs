@@ -15,18 +15,17 @@ use crate::api::types::{Ci, CiSpec};
 use crate::model::access::networks::Networks;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
-use crate::state::machine::extension::Extension;
 use crate::state::{View, keys};
 
 const MAX_SESSION_SECONDS: u64 = 6 * 3600;
 
 /// Validates the session length of the CI identity `name`, and returns the command that sets it.
-pub(crate) fn ci_session(name: &str, seconds: u64) -> Result<Extension, Error> {
+pub(crate) fn ci_session(name: &str, seconds: u64) -> Result<pb::SetCiSession, Error> {
     if !(1..=MAX_SESSION_SECONDS).contains(&seconds) {
         return Err(invalid("session", "the length must be between 1s and 6h"));
     }
     let name = name.to_owned();
-    Ok(Extension::SetCiSession { name, seconds })
+    Ok(pb::SetCiSession { name, seconds })
 }
 
 /// Validates the trust settings of a CI account and converts them to their stored form.
@@ -133,7 +132,7 @@ impl Kind for CiSpec {
         }));
         let seconds = parse_duration("session", self.session.as_deref())? / 1000;
         if self.session.is_some() {
-            steps.push(ci_session(object.name, seconds)?.into());
+            steps.push(Step::SetCiSession(ci_session(object.name, seconds)?));
         }
         with_networks(
             object,

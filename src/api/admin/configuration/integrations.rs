@@ -22,7 +22,7 @@ use crate::model::upstream::{Upstream, check_platforms, parse_address};
 use crate::model::upstream::{check_acr_login, check_token_hosts};
 use crate::model::webhook::default_events;
 use crate::model::webhook::{Format, Webhook};
-use crate::state::machine::extension::Extension;
+use crate::model::wire::Wire;
 use crate::state::{View, keys};
 
 /// Returns the base URL and the host name of a registry.
@@ -265,22 +265,19 @@ impl Kind for UpstreamSpec {
             let (name, is_enabled) = (object.name.to_owned(), self.acr);
             steps.insert(
                 usize::from(is_enabled),
-                Extension::SetAcrLogin { name, is_enabled }.into(),
+                Step::SetAcrLogin(pb::SetAcrLogin { name, is_enabled }),
             );
         }
         if running != before.running {
-            steps.push(
-                Extension::SetRunningCache {
-                    name: object.name.to_owned(),
-                    settings: running.clone(),
-                }
-                .into(),
-            );
+            steps.push(Step::SetRunningCache(pb::SetRunningCache {
+                name: object.name.to_owned(),
+                settings: running.clone().to_wire(),
+            }));
         }
         let hosts = self.token_hosts.clone();
         if hosts != before.token_hosts {
             let (name, hosts) = (object.name.to_owned(), hosts.clone());
-            steps.push(Extension::SetTokenHosts { name, hosts }.into());
+            steps.push(Step::SetTokenHosts(pb::SetTokenHosts { name, hosts }));
         }
         let stored = StoredUpstream {
             record: new.settings,

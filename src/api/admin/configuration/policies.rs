@@ -64,7 +64,7 @@ fn keys_stored_with_policy() -> impl Iterator<Item = &'static FurtherKey> {
 
 /// Returns whether the removal of a policy leaves this value of `key` behind.
 fn outlives_policy(key: &FurtherKey, value: &str) -> bool {
-    matches!(key.storage, Storage::Extension(_)) && (key.is_kept_by_apply)(value)
+    matches!(key.storage, Storage::Separate(_)) && (key.is_kept_by_apply)(value)
 }
 
 /// Returns the text of a value in a file.
@@ -206,7 +206,7 @@ impl Kind for PolicySpec {
             match key.storage {
                 // The policy must not be empty in between, which would end its management.
                 Storage::WithPolicy(_) if value.is_some() => steps.insert(0, step),
-                Storage::WithPolicy(_) | Storage::Extension(_) => steps.push(step),
+                Storage::WithPolicy(_) | Storage::Separate(_) => steps.push(step),
             }
         }
         Ok((new, steps))

@@ -6,10 +6,11 @@ use crate::api::admin::configuration::kind::{Context, Error, Kind, Object, Place
 use crate::api::types::{FileContent, SignerSpec};
 use crate::model::oci::{Algorithm, Digest};
 use crate::model::policy::{KeylessSigner, Prefix, SignerRules, matches_glob};
+use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::model::validation::{check_name, is_http_url};
+use crate::model::wire::Wire;
 use crate::registry::normalize_roots;
-use crate::state::machine::extension::Extension;
 use crate::state::{View, keys};
 
 pub(crate) const MAX_ROOT_BYTES: usize = 128 << 10;
@@ -140,22 +141,25 @@ impl Kind for SignerSpec {
             object.warnings.push(format!("{field}: {fault}"));
         }
         let name = object.name.to_owned();
-        let step = Extension::SetSigner {
+        let step = Step::SetSigner(pb::SetSigner {
             name: name.clone(),
-            signer: Some((rules.clone(), roots.clone())),
-        };
+            signer: Some(pb::Signer {
+                rules: rules.clone().to_wire(),
+                roots: roots.clone(),
+            }),
+        });
         Ok((
             KeylessSigner {
                 name,
                 rules,
                 roots: roots.into(),
             },
-            vec![step.into()],
+            vec![step],
         ))
     }
 
     fn remove(_: &Context, name: String, _: &KeylessSigner) -> io::Result<Vec<Step>> {
-        Ok(vec![Extension::SetSigner { name, signer: None }.into()])
+        Ok(vec![Step::SetSigner(pb::SetSigner { name, signer: None })])
     }
 }
 

@@ -13,9 +13,8 @@ use crate::api::admin::call::{Api, ApiError, ApiResult, Caller};
 use crate::api::admin::configuration::kind::{Context, Error, Kind, Object, Placeholders};
 use crate::api::admin::effects::Transition;
 use crate::api::types::{GroupSpec, SecretRef, WithEffects};
-use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
-use crate::state::machine::carrier::Decoded;
+use crate::state::machine::configuration::command_of;
 
 /// The change of one object. A route edits `spec`, which starts as the stored settings.
 pub struct Edit<K: Kind> {
@@ -158,23 +157,8 @@ async fn commit(
             Step::RemoveAccount(remove) => ("account-remove", remove.name.clone(), ""),
             _ => (action, name.to_owned(), detail),
         };
-        let command = match step {
-            Step::PutAccount(put) => Command::PutAccount(put),
-            Step::RemoveAccount(remove) => Command::RemoveAccount(remove),
-            Step::PutUpstream(put) => Command::PutUpstream(put),
-            Step::RemoveUpstream(remove) => Command::RemoveUpstream(remove),
-            Step::PutWebhook(put) => Command::PutWebhook(put),
-            Step::PutScanner(put) => Command::PutScanner(put),
-            Step::RemoveScanner(remove) => Command::RemoveScanner(remove),
-            Step::PutProvider(put) => Command::PutProvider(put),
-            Step::PutReplicationRule(put) => Command::PutReplicationRule(put),
-            step => match Decoded::from(&step) {
-                Decoded::Extension(extension) => extension.into(),
-                Decoded::Protobuf(_) => {
-                    return Err(io::Error::other("the step has no command").into());
-                }
-            },
-        };
+        let command =
+            command_of(step).ok_or_else(|| io::Error::other("the step has no command"))?;
         index = caller.commit(action, target, detail, command).await?;
     }
     Ok((index, warnings))

@@ -22,7 +22,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::topology::RegionName;
 use crate::model::validation::check_report_name;
-use crate::state::machine::extension::Extension;
+use crate::model::wire::Wire;
 use crate::state::query::deletion::reports::StoredReport;
 use crate::util::audit::Outcome;
 use crate::util::budget::Budget;
@@ -337,15 +337,13 @@ async fn replace_paths(
         probes: probes.clone(),
         nodes: setup.clone(),
     };
-    let command = Extension::RecordPaths {
+    let command = Command::RecordPaths(pb::RecordPaths {
         name: name.clone(),
         reporter,
-        paths: Box::new(paths),
-    };
+        paths: paths.to_wire(),
+    });
     let detail = format!("addresses probed: {}", probes.len());
-    caller
-        .commit(REPORT_ACTION, name, detail, command.into())
-        .await?;
+    caller.commit(REPORT_ACTION, name, detail, command).await?;
     Ok(Json(PathReport {
         probes,
         nodes: setup,

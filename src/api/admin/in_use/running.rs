@@ -13,9 +13,11 @@ use crate::api::types::{ReportChange, RunningReport};
 use crate::model::access::Rights;
 use crate::model::consumer::MAX_ADDRESSES;
 use crate::model::oci::ImageName;
+use crate::model::proto::state::v1 as pb;
+use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::running::{MAX_RUNNING_IMAGES, RunningImage, RunningRecord};
 use crate::model::upstream::{RemoteName, Upstream, canonical_name};
-use crate::state::machine::extension::Extension;
+use crate::model::wire::Wire;
 use crate::transfer::reference::parse_runtime_reference;
 
 const MAX_IMAGE_BYTES: usize = 1200;
@@ -168,15 +170,13 @@ async fn replace(
             added.len(),
             removed.len()
         );
-        let command = Extension::UpdateRunning {
+        let command = Command::UpdateRunning(pb::UpdateRunning {
             name: name.clone(),
             reporter: reporter.clone(),
-            added,
+            added: Wire::to_wire(added),
             removed,
-        };
-        caller
-            .commit(REPORT_ACTION, &name, detail, command.into())
-            .await?;
+        });
+        caller.commit(REPORT_ACTION, &name, detail, command).await?;
     }
     Ok(Json(ReportChange {
         name,

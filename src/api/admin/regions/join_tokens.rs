@@ -17,8 +17,9 @@ use crate::cluster::enrollment::{new_join_token, signing_ca};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::{RegionName, Role};
+use crate::model::wire::Wire;
 use crate::net::certs::JoinToken;
-use crate::state::machine::extension::{Extension, RegionSettings};
+use crate::state::machine::members::region_settings::RegionSettings;
 use crate::state::query::NodeInfo;
 
 const JOIN_TOKEN_PATH: &str = "/api/v1/regions/{name}/join-token";
@@ -139,13 +140,11 @@ async fn expect_role(
             is_remote: false,
             place: None,
         });
-        let command = Extension::ExpectRegion {
+        let command = Body::ExpectRegion(pb::ExpectRegion {
             region: region.to_string(),
-            settings,
-        };
-        caller
-            .commit("region-add", region, role, command.into())
-            .await?;
+            settings: settings.to_wire(),
+        });
+        caller.commit("region-add", region, role, command).await?;
     }
     Ok(())
 }
@@ -177,12 +176,12 @@ async fn cancel(
 ) -> ApiResult<Cancelled> {
     let tokens = revoke_all(&api, &caller, &name).await?;
     if api.metadata.view().expected_region(&name)?.is_some() {
-        let command = Extension::ExpectRegion {
+        let command = Body::ExpectRegion(pb::ExpectRegion {
             region: name.clone(),
             settings: None,
-        };
+        });
         caller
-            .commit("region-add-cancel", &name, "", command.into())
+            .commit("region-add-cancel", &name, "", command)
             .await?;
     }
     let can_block = active_node(&api, &name)?.is_none();

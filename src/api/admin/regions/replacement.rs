@@ -10,7 +10,10 @@ use crate::api::admin::call::{
 use crate::api::admin::regions::node::{describe_drill, unknown_region};
 use crate::api::types::Replacement;
 use crate::cluster::enrollment::signing_ca;
-use crate::state::machine::extension::{Extension, RegionSettings};
+use crate::model::proto::state::v1 as pb;
+use crate::model::proto::state::v1::command::Body as Command;
+use crate::model::wire::Wire;
+use crate::state::machine::members::region_settings::RegionSettings;
 
 const PATH: &str = "/api/v1/regions/{name}/replacement";
 const ACTION: &str = "region-replace";
@@ -48,16 +51,17 @@ async fn prepare(
     if replacement.keeps_settings {
         let region = name.clone();
         let command = if replacement.is_awaited {
-            Extension::AwaitRegion { region, settings }
-        } else {
-            Extension::ExpectRegion {
+            Command::AwaitRegion(pb::AwaitRegion {
                 region,
-                settings: Some(settings),
-            }
+                settings: settings.to_wire(),
+            })
+        } else {
+            Command::ExpectRegion(pb::ExpectRegion {
+                region,
+                settings: settings.to_wire(),
+            })
         };
-        caller
-            .commit(ACTION, name, settings.role, command.into())
-            .await?;
+        caller.commit(ACTION, name, settings.role, command).await?;
     }
     Ok(Json(replacement))
 }

@@ -14,7 +14,6 @@ use crate::model::oci::{Digest, RepositoryName};
 use crate::model::proto::state::v1 as pb;
 use crate::model::sync::{Action, Comparison, Direction};
 use crate::state::View;
-use crate::state::machine::extension::Extension;
 use crate::state::machine::tests::accounts;
 use crate::state::machine::tests::replica::{Replica, receipt};
 use crate::state::query::{RestoreScope, SyncPeer};
@@ -221,11 +220,10 @@ impl System {
     /// Asserts that neither a user nor a job changes a tag, a manifest or the recycle bin during a freeze.
     pub(crate) fn attempt_changes_while_frozen(&mut self, tag: &str, image: Image) {
         let freeze = |prefix: &str, is_frozen| {
-            Extension::SetFrozen {
+            Body::SetFrozen(pb::SetFrozen {
                 prefix: prefix.into(),
                 is_frozen,
-            }
-            .into()
+            })
         };
         let content = |system: &System| {
             let keys =

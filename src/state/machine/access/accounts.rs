@@ -301,11 +301,12 @@ impl Apply<'_> {
         Ok(())
     }
 
-    pub(crate) fn set_ci_session(&mut self, name: &str, seconds: u64) -> Decision {
+    pub(crate) fn set_ci_session(&mut self, set: &pb::SetCiSession) -> Decision {
+        let pb::SetCiSession { name, seconds } = set;
         if self.account(name)?.is_none_or(|record| record.ci.is_none()) {
             return Err(refusal::unknown("CI identity", name).into());
         }
-        self.tx.put_json(keys::ci_session(name), &seconds)?;
+        self.tx.put_json(keys::ci_session(name), seconds)?;
         Ok(DONE)
     }
 

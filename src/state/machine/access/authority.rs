@@ -129,14 +129,11 @@ impl Apply<'_> {
     }
 
     /// Postpones an expiry, within the bounds of a rotation that keeps the old secret.
-    pub(crate) fn extend_robot(
-        &mut self,
-        name: &str,
-        expires_at_ms: u64,
-        prefix_admin: Option<(String, Vec<String>)>,
-    ) -> Decision {
-        let everything = prefix_admin.is_none();
-        let (actor, patterns) = prefix_admin.unwrap_or_default();
+    pub(crate) fn extend_robot(&mut self, extend: &pb::ExtendRobot) -> Decision {
+        let name = extend.name.as_str();
+        let expires_at_ms = extend.expires_at_ms;
+        let everything = extend.prefix_admin.is_none();
+        let pb::PrefixAdmin { actor, patterns } = extend.prefix_admin.clone().unwrap_or_default();
         let caller = pb::Authority {
             actor,
             everything,

@@ -10,15 +10,17 @@
 
 use std::io;
 
+use serde::{Deserialize, Serialize};
+
 use crate::model::oci::{Digest, RepositoryName, Tag};
 use crate::model::policy::Effective;
 use crate::model::proto::state::v1 as pb;
+use crate::model::wire::{Wire, same_fields};
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::deletion::guard::{Cause, Deletion, Guarded};
 use crate::state::machine::deletion::removal::Request;
 use crate::state::machine::deletion::untagged::MAX_BLOBS_PER_ENTRY;
-use crate::state::machine::extension::RetentionRun;
 use crate::state::machine::images::links::RepositoryManifest;
 use crate::state::machine::refusal;
 use crate::state::machine::version::VERSION_WITH_DELETION_GUARD;
@@ -31,20 +33,33 @@ const MAX_REFERRERS: usize = 1000;
 /// Marks a tag history entry as a deletion by retention.
 const HISTORY_ACTION: &str = "expire";
 
+/// The state that a completed retention run started from. Stored as JSON.
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct RetentionRun {
+    pub index: u64,
+    /// A hash of the rules and protections.
+    pub rules: String,
+    /// The wall-clock time minus the log time.
+    pub clock_offset_ms: u64,
+}
+
+same_fields!(RetentionRun, pb::RetentionRun: index, rules, clock_offset_ms);
+
 impl Apply<'_> {
-    pub(crate) fn record_retention_run(
-        &mut self,
-        prefix: &str,
-        run: Option<RetentionRun>,
-    ) -> Decision {
-        match run {
+    pub(crate) fn record_retention_run(&mut self, record: &pb::RecordRetentionRun) -> Decision {
+        let prefix = &record.prefix;
+        match record.run.clone().map(RetentionRun::from_wire) {
             Some(run) => self.tx.put_json(keys::retention_run(prefix), &run)?,
             None => self.tx.delete(keys::retention_run(prefix)),
         }
         Ok(DONE)
     }
 
-    pub(crate) fn confirm_retention_rule(&mut self, prefix: &str, keep: &str) -> Decision {
+    pub(crate) fn confirm_retention_rule(
+        &mut self,
+        confirm: &pb::ConfirmRetentionRule,
+    ) -> Decision {
+        let pb::ConfirmRetentionRule { prefix, keep } = confirm;
         let current = self.settings_of(prefix)?.and_then(|settings| settings.keep);
         if current.is_some_and(|current| current.as_str() == keep) {
             self.tx.delete(keys::unconfirmed_rule(prefix));

@@ -17,8 +17,9 @@ pub const MAX_BLOBS_PER_ENTRY: usize = 1000;
 
 impl Apply<'_> {
     /// The mark outlives the store's node, so that a node that adopts the store inherits it.
-    pub(crate) fn mark_foreign(&mut self, store: NodeId, is_foreign: bool) -> Decision {
-        if is_foreign {
+    pub(crate) fn mark_foreign(&mut self, mark: &pb::MarkForeign) -> Decision {
+        let store = NodeId(mark.store);
+        if mark.is_foreign {
             self.tx.put(keys::foreign_store(store), Vec::new());
         } else {
             self.tx.delete(keys::foreign_store(store));

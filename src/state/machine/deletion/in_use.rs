@@ -14,6 +14,7 @@ use crate::model::oci::{Digest, ImageName, Reference, RepositoryName, referrers_
 use crate::model::proto::state::v1 as pb;
 use crate::model::running::{FetchFailure, RunningRecord};
 use crate::model::validation::check_report_name;
+use crate::model::wire::Wire;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::refusal;
@@ -116,13 +117,13 @@ impl Apply<'_> {
     }
 
     /// Needs no revision, because it ends no protection, and the next report corrects it.
-    pub(crate) fn mark_unlisted(
-        &mut self,
-        name: &str,
-        images: &[String],
-        grace_ms: u64,
-    ) -> Decision {
-        let end = self.log_time_ms()?.saturating_add(grace_ms).to_be_bytes();
+    pub(crate) fn mark_unlisted(&mut self, mark: &pb::MarkUnlisted) -> Decision {
+        let pb::MarkUnlisted {
+            name,
+            images,
+            grace_ms,
+        } = mark;
+        let end = self.log_time_ms()?.saturating_add(*grace_ms).to_be_bytes();
         for image in parse_images(images).ok_or_else(refusal::bad_report)? {
             let key = keys::report_entry(name, &image);
             if self.tx.has(&key)? {
@@ -141,44 +142,41 @@ impl Apply<'_> {
         Ok(DONE)
     }
 
-    pub(crate) fn record_paths(
-        &mut self,
-        name: &str,
-        reporter: &str,
-        paths: &PathRecord,
-    ) -> Decision {
+    pub(crate) fn record_paths(&mut self, record: &pb::RecordPaths) -> Decision {
+        let pb::RecordPaths {
+            name,
+            reporter,
+            paths,
+        } = record;
         self.check_reporter(name, reporter)?;
-        self.tx.put_json(keys::consumer_paths(name), paths)?;
+        let paths = PathRecord::from_wire(paths.clone());
+        self.tx.put_json(keys::consumer_paths(name), &paths)?;
         Ok(DONE)
     }
 
-    pub(crate) fn update_running(
-        &mut self,
-        name: &str,
-        reporter: &str,
-        added: &[RunningRecord],
-        removed: &[String],
-    ) -> Decision {
+    pub(crate) fn update_running(&mut self, update: &pb::UpdateRunning) -> Decision {
+        let pb::UpdateRunning {
+            name,
+            reporter,
+            added,
+            removed,
+        } = update;
         self.check_reporter(name, reporter)?;
         for id in removed {
             self.tx.delete(keys::running_image(name, id));
         }
-        for record in added {
+        for record in added.iter().cloned().map(RunningRecord::from_wire) {
             self.tx
-                .put_json(keys::running_image(name, &record.image.id()), record)?;
+                .put_json(keys::running_image(name, &record.image.id()), &record)?;
         }
         Ok(DONE)
     }
 
     /// Stores or clears the last fetch failure of a running image, unless a later report has
     /// removed the image.
-    pub(crate) fn record_fetch(
-        &mut self,
-        name: &str,
-        id: &str,
-        failure: Option<FetchFailure>,
-    ) -> Decision {
-        let key = keys::running_image(name, id);
+    pub(crate) fn record_fetch(&mut self, fetch: &pb::RecordFetch) -> Decision {
+        let failure = fetch.failure.clone().map(FetchFailure::from_wire);
+        let key = keys::running_image(&fetch.name, &fetch.id);
         if let Some(record) = self.tx.json::<RunningRecord>(&key)? {
             self.tx
                 .put_json(key, &RunningRecord { failure, ..record })?;

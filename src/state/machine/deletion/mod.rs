@@ -3,7 +3,7 @@
 pub(super) mod attestations;
 pub(super) mod deletes;
 pub(crate) mod deletion_plan;
-pub(super) mod expired_tags;
+pub(crate) mod expired_tags;
 pub(crate) mod gc;
 pub(crate) mod guard;
 pub(super) mod holds;

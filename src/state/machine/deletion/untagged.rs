@@ -35,19 +35,14 @@ impl Apply<'_> {
 
     pub(in crate::state::machine) fn expire_images(
         &mut self,
-        repository: String,
-        manifests: Vec<(String, u64)>,
-        days: u32,
-        at_ms: u64,
+        expire: &pb::ExpireImages,
     ) -> Decision {
-        let manifests = manifests.into_iter();
-        let manifests = manifests.map(|(digest, since_ms)| pb::Untagged { digest, since_ms });
-        let expire = pb::ExpireUntagged {
-            repository,
-            manifests: manifests.collect(),
-            days,
+        let untagged = pb::ExpireUntagged {
+            repository: expire.repository.clone(),
+            manifests: expire.manifests.clone(),
+            days: expire.days,
         };
-        self.expire_manifests(&expire, Some(at_ms))
+        self.expire_manifests(&untagged, Some(expire.at_ms))
     }
 
     /// `tags_at_ms` is the time at which attached tags are deleted, or `None` to keep them.

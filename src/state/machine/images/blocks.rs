@@ -9,6 +9,8 @@ use std::io;
 use serde::{Deserialize, Serialize};
 
 use crate::model::oci::Digest;
+use crate::model::proto::state::v1 as pb;
+use crate::model::wire::Wire;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::refusal;
@@ -22,8 +24,27 @@ pub(crate) struct BlockRecord {
     pub reason: String,
     pub by: String,
     pub at_ms: u64,
-    /// The covered digests. Ignored in a command.
+    /// The covered digests.
     pub parts: Vec<String>,
+}
+
+impl Wire<pb::Block> for BlockRecord {
+    fn to_wire(self) -> pb::Block {
+        pb::Block {
+            reason: self.reason,
+            by: self.by,
+            at_ms: self.at_ms,
+        }
+    }
+
+    fn from_wire(block: pb::Block) -> Self {
+        BlockRecord {
+            reason: block.reason,
+            by: block.by,
+            at_ms: block.at_ms,
+            parts: Vec::new(),
+        }
+    }
 }
 
 impl Apply<'_> {
@@ -51,9 +72,9 @@ impl Apply<'_> {
         Ok(parts)
     }
 
-    pub(crate) fn set_block(&mut self, digest: &str, block: Option<BlockRecord>) -> Decision {
-        let digest: Digest = digest.parse().map_err(|_| refusal::not_a("digest"))?;
-        if let Some(block) = block {
+    pub(crate) fn set_block(&mut self, set: &pb::SetBlock) -> Decision {
+        let digest: Digest = set.digest.parse().map_err(|_| refusal::not_a("digest"))?;
+        if let Some(block) = set.block.clone().map(BlockRecord::from_wire) {
             self.store_block(&digest, block)?;
         } else {
             for part in self.block_parts(&digest)? {
@@ -76,7 +97,11 @@ impl Apply<'_> {
         Ok(())
     }
 
-    fn store_block(&mut self, digest: &Digest, mut block: BlockRecord) -> io::Result<()> {
+    pub(in crate::state::machine) fn store_block(
+        &mut self,
+        digest: &Digest,
+        mut block: BlockRecord,
+    ) -> io::Result<()> {
         let parts = self.block_parts(digest)?;
         for part in &parts {
             self.tx.put(keys::blocked_part(part, digest), Vec::new());

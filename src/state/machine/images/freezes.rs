@@ -3,6 +3,7 @@
 use std::io;
 
 use crate::model::policy::{Prefix, TEST_REPOSITORY, ancestors};
+use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::refusal::{self, Refusal};
@@ -10,7 +11,8 @@ use crate::state::machine::refusal::{self, Refusal};
 const MAX_FREEZES: usize = 1000;
 
 impl Apply<'_> {
-    pub(crate) fn set_frozen(&mut self, prefix: &str, is_frozen: bool) -> Decision {
+    pub(crate) fn set_frozen(&mut self, set: &pb::SetFrozen) -> Decision {
+        let pb::SetFrozen { prefix, is_frozen } = set;
         let key = keys::frozen(
             prefix
                 .parse::<Prefix>()

@@ -7,6 +7,8 @@ use std::io;
 
 use crate::db::decode::{decode_json, invalid};
 use crate::model::policy::{KeylessSigner, Prefix, SignerRules, Trust, Unsigned};
+use crate::model::proto::state::v1 as pb;
+use crate::model::wire::Wire;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::refusal;
@@ -31,17 +33,14 @@ impl Apply<'_> {
         Ok(signers)
     }
 
-    pub(crate) fn set_signer(
-        &mut self,
-        name: &str,
-        signer: Option<(SignerRules, String)>,
-    ) -> Decision {
-        let key = keys::signer(name);
-        let Some((rules, roots)) = signer else {
+    pub(crate) fn set_signer(&mut self, set: &pb::SetSigner) -> Decision {
+        let key = keys::signer(&set.name);
+        let Some(pb::Signer { rules, roots }) = &set.signer else {
             self.tx.delete(keys::managed(&key));
             self.tx.delete(key);
             return Ok(DONE);
         };
+        let rules = SignerRules::from_wire(rules.clone());
         rules
             .prefix
             .parse::<Prefix>()
@@ -57,6 +56,15 @@ impl Apply<'_> {
             ),
         );
         Ok(DONE)
+    }
+
+    /// Runs `set` as a command of its own. A configuration is checked after its last step instead.
+    pub(crate) fn set_signer_checked(&mut self, set: &pb::SetSigner) -> Decision {
+        self.atomically(|apply| {
+            let before = apply.signers()?;
+            let result = apply.set_signer(set)?;
+            apply.check_signatures_enforced(&before).map(|()| result)
+        })
     }
 
     /// Fails if `unsigned=refuse` has lost its effect somewhere because the signers differ from `before`.

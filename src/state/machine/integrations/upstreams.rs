@@ -12,6 +12,7 @@ use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::model::running::RunningCache;
 use crate::model::upstream::Upstream;
+use crate::model::wire::Wire;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::images::provenance::Provenance;
@@ -82,27 +83,31 @@ impl Apply<'_> {
         Ok(DONE)
     }
 
-    pub(crate) fn set_token_hosts(&mut self, name: &str, hosts: &[String]) -> Decision {
+    pub(crate) fn set_token_hosts(&mut self, set: &pb::SetTokenHosts) -> Decision {
+        let pb::SetTokenHosts { name, hosts } = set;
         if !self.tx.has(&keys::upstream(name))? {
             return Err(refusal::unknown_upstream(name).into());
         }
-        self.tx.put_json(keys::token_hosts(name), &hosts)?;
+        self.tx.put_json(keys::token_hosts(name), hosts)?;
         Ok(DONE)
     }
 
-    pub(crate) fn set_acr_login(&mut self, name: &str, is_enabled: bool) -> Decision {
+    pub(crate) fn set_acr_login(&mut self, set: &pb::SetAcrLogin) -> Decision {
+        let pb::SetAcrLogin { name, is_enabled } = set;
         if !self.tx.has(&keys::upstream(name))? {
             return Err(refusal::unknown_upstream(name).into());
         }
-        self.tx.put_json(keys::acr_login(name), &is_enabled)?;
+        self.tx.put_json(keys::acr_login(name), is_enabled)?;
         Ok(DONE)
     }
 
-    pub(crate) fn set_running_cache(&mut self, name: &str, settings: &RunningCache) -> Decision {
+    pub(crate) fn set_running_cache(&mut self, set: &pb::SetRunningCache) -> Decision {
+        let name = &set.name;
+        let settings = RunningCache::from_wire(set.settings.clone());
         if !self.tx.has(&keys::upstream(name))? {
             return Err(refusal::unknown_upstream(name).into());
         }
-        self.tx.put_json(keys::running_cache(name), settings)?;
+        self.tx.put_json(keys::running_cache(name), &settings)?;
         Ok(DONE)
     }
 

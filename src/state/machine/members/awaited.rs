@@ -8,11 +8,13 @@ use std::collections::BTreeMap;
 use std::io;
 
 use crate::model::policy::{Regions, ReplicaTarget};
+use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, RegionName};
+use crate::model::wire::Wire;
 use crate::state::keys;
-use crate::state::machine::context::{Apply, Decision};
-use crate::state::machine::extension::RegionSettings;
+use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::members::node_info::NodeInfo;
+use crate::state::machine::members::region_settings::RegionSettings;
 use crate::state::machine::placement::placements;
 use crate::state::machine::refusal;
 
@@ -21,14 +23,17 @@ impl Apply<'_> {
         Ok(self.tx.json(keys::AWAITED_REGIONS)?.unwrap_or_default())
     }
 
-    pub(crate) fn await_region(&mut self, region: &str, settings: RegionSettings) -> Decision {
+    pub(crate) fn await_region(&mut self, command: &pb::AwaitRegion) -> Decision {
+        let pb::AwaitRegion { region, settings } = command;
         region
             .parse::<RegionName>()
             .map_err(|_| refusal::bad_region_name())?;
+        let settings = RegionSettings::from_wire(*settings);
         let mut awaited = self.awaited_settings()?;
         awaited.insert(region.to_owned(), settings);
         self.tx.put_json(keys::AWAITED_REGIONS.to_vec(), &awaited)?;
-        self.expect_region(region, Some(settings))
+        self.tx.put_json(keys::expected_region(region), &settings)?;
+        Ok(DONE)
     }
 
     pub(super) fn stop_awaiting(&mut self, region: &str) -> io::Result<()> {

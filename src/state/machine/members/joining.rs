@@ -9,10 +9,11 @@ use std::io;
 use crate::db::decode::decode;
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::RegionName;
+use crate::model::wire::Wire;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision};
-use crate::state::machine::extension::RegionSettings;
 use crate::state::machine::members::node_info::REMOTE_GRACE_MS;
+use crate::state::machine::members::region_settings::RegionSettings;
 use crate::state::machine::refusal::{self, Refusal, invalid};
 
 /// The maximum number of stored join tokens, far above any realistic number of regions.
@@ -114,13 +115,10 @@ impl Apply<'_> {
         Ok(DONE)
     }
 
-    pub(crate) fn expect_region(
-        &mut self,
-        region: &str,
-        settings: Option<RegionSettings>,
-    ) -> Decision {
+    pub(crate) fn expect_region(&mut self, expect: &pb::ExpectRegion) -> Decision {
+        let region = &expect.region;
         let key = keys::expected_region(region);
-        match settings {
+        match expect.settings.map(RegionSettings::from_wire) {
             Some(settings) => self.tx.put_json(key, &settings)?,
             None => {
                 self.tx.delete(key);

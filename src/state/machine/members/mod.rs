@@ -11,3 +11,4 @@ pub(crate) mod lineage;
 pub(crate) mod maintenance;
 pub(crate) mod node_info;
 pub(super) mod nodes;
+pub(crate) mod region_settings;

@@ -7,7 +7,6 @@ use pb::command::Body;
 
 use crate::model::oci::referrers_tag;
 use crate::state::Scope;
-use crate::state::machine::extension::Extension;
 use crate::state::machine::tests::operations::tag;
 use crate::state::machine::tests::policies::set;
 use crate::state::machine::tests::replica::*;
@@ -73,8 +72,11 @@ fn expire_untagged(replica: &mut Replica) {
     replica.propose_ok(set("a", policy));
     for _ in 0..2 {
         let untagged = replica.view().untagged(&name("a")).unwrap().into_iter();
-        let manifests = untagged.map(|manifest| (manifest.digest.to_string(), manifest.since_ms));
-        replica.propose_ok(Body::from(Extension::ExpireImages {
+        let manifests = untagged.map(|manifest| pb::Untagged {
+            digest: manifest.digest.to_string(),
+            since_ms: manifest.since_ms,
+        });
+        replica.propose_ok(Body::ExpireImages(pb::ExpireImages {
             repository: "a".into(),
             manifests: manifests.collect(),
             days: 1,

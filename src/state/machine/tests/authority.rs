@@ -5,7 +5,6 @@ use proptest::prelude::proptest;
 
 use crate::model::access::{Grant, has_expired};
 use crate::model::proto::state::v1::command::Body;
-use crate::state::machine::extension::Extension;
 use crate::state::machine::tests::accounts::{
     admin_of, grant, hash, put, put_group, put_user, record, remove, root_authority, set_grant,
     set_member,
@@ -75,7 +74,7 @@ proptest! {
                 7 if view.consent_for_group(group, &granted).unwrap().is_none() => to_group(granted, root_authority()),
                 8 if account > 1 && view.consent_for_robot(name, |new| new.grants.push(granted.clone()), 0).unwrap().is_none() => set_grant(name, granted, root_authority()),
                 9 | 10 => rotate(root_authority()),
-                11 | 12 => Extension::ExtendRobot { name: name.into(), expires_at_ms, prefix_admin: attacker.filter(|_| action == 11).map(|it| (it.actor, it.patterns)) }.into(),
+                11 | 12 => Body::ExtendRobot(pb::ExtendRobot { name: name.into(), expires_at_ms, prefix_admin: attacker.filter(|_| action == 11).map(|caller| pb::PrefixAdmin { actor: caller.actor, patterns: caller.patterns }) }),
                 _ => continue,
             };
             if is_done(&replica.propose(1, body)) {

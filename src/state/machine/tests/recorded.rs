@@ -7,6 +7,7 @@
 //! unreleased versions, and adds lines for new logs.
 
 use std::collections::BTreeSet;
+use std::mem::discriminant;
 use std::ops::RangeInclusive;
 
 use pb::command::Body;
@@ -19,7 +20,8 @@ use crate::model::proto::state::v1 as pb;
 use crate::state::COMMAND_VERSION;
 use crate::state::machine::applied::state_hash;
 use crate::state::machine::commands::apply;
-use crate::state::machine::extension::Extension;
+use crate::state::machine::json_commands::decode;
+use crate::state::machine::previous_release::encode;
 use crate::state::machine::tests::replica::Replica;
 use crate::state::machine::transaction::Pending;
 use crate::state::machine::version::{MIN_SERVING_VERSION, of_command};
@@ -124,7 +126,7 @@ fn recorded_logs_have_every_kind_of_command() {
         Some(Payload::Command(pb::Command {
             body: Some(body), ..
         })) => {
-            let text = format!("{body:?}");
+            let text = format!("{:?}", decode(body));
             text.split('(').next().map(str::to_lowercase)
         }
         _ => None,
@@ -160,20 +162,57 @@ message Command {",
     );
 }
 
-#[test]
-fn recorded_logs_have_every_extension() {
-    let recorded = zstd::decode_all(&std::fs::read(file("logs.zst")).unwrap()[..]).unwrap();
-    let recorded = String::from_utf8_lossy(&recorded);
-    // The error for an unknown variant lists the known ones.
-    let error = serde_json::from_str::<Extension>(r#"{"?": {}}"#)
-        .unwrap_err()
-        .to_string();
-    let variants = Vec::from_iter(error.split('`').skip(3).step_by(2));
-    assert!(variants.contains(&"SetBlock"), "{error}");
-    for variant in variants {
-        assert!(
-            recorded.contains(&format!(r#"{{"{variant}":"#)),
-            "record a log with {variant}"
-        );
+/// Returns `log` with each command changed by `change`.
+fn rewritten(mut log: Vec<pb::Entry>, change: impl Fn(&Body) -> Body) -> Vec<pb::Entry> {
+    for entry in &mut log {
+        if let Some(Payload::Command(command)) = &mut entry.payload {
+            command.body = command.body.as_ref().map(&change);
+        }
     }
+    log
+}
+
+#[test]
+fn a_command_has_the_same_effect_as_json_and_as_protobuf() {
+    let mut converted = 0;
+    for log in logs() {
+        let protobuf = rewritten(log.clone(), |body| decode(body).into_owned());
+        if protobuf == log {
+            continue;
+        }
+        converted += 1;
+        let current = rewritten(protobuf.clone(), |body| {
+            encode(body.clone(), COMMAND_VERSION)
+        });
+        assert_eq!(current, protobuf);
+        let json = rewritten(protobuf.clone(), |body| encode(body.clone(), LAST_RELEASED));
+        assert_eq!(
+            rewritten(json.clone(), |body| decode(body).into_owned()),
+            protobuf
+        );
+        // The recorded entries use only the messages that 0.8.0 knows.
+        assert_eq!(messages(&json), messages(&log));
+        for version in [LAST_RELEASED, COMMAND_VERSION] {
+            assert_eq!(replay(&protobuf, version), replay(&log, version));
+        }
+    }
+    assert!(converted >= 10, "{converted}");
+}
+
+/// Returns the kind of each command and configuration step.
+fn messages(log: &[pb::Entry]) -> Vec<String> {
+    let mut kinds = Vec::new();
+    for entry in log {
+        if let Some(Payload::Command(pb::Command {
+            body: Some(body), ..
+        })) = &entry.payload
+        {
+            kinds.push(format!("{:?}", discriminant(body)));
+            if let Body::ApplyConfiguration(apply) = body {
+                let steps = apply.steps.iter().flat_map(|step| &step.body);
+                kinds.extend(steps.map(|step| format!("{:?}", discriminant(step))));
+            }
+        }
+    }
+    kinds
 }

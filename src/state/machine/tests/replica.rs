@@ -285,7 +285,7 @@ pub fn refusal(outcome: pb::Outcome) -> String {
     }
 }
 
-/// Returns an extension in its stored form.
+/// Returns a JSON command in its carrier, as cluster versions 15 to 18 stored it.
 pub fn extension(json: serde_json::Value) -> pb::command::Body {
     pb::command::Body::UpdateInUse(pb::UpdateInUse {
         name: "+extension".into(),

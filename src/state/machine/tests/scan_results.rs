@@ -12,7 +12,6 @@ use proptest::sample::select;
 use crate::model::exposure::summarize;
 use crate::model::policy::Severity;
 use crate::state::machine::deletion::deletion_plan::Scope;
-use crate::state::machine::extension::Extension;
 use crate::state::machine::tests::replica::*;
 use crate::state::machine::tests::webhooks::webhook;
 
@@ -266,7 +265,7 @@ fn only_a_scan_deletes_a_report_during_a_freeze() {
             .unwrap()
     };
     let deletion = plan(&replica).unwrap().commands("local", 0).remove(0);
-    replica.propose_ok(Body::from(Extension::SetFrozen {
+    replica.propose_ok(Body::SetFrozen(pb::SetFrozen {
         prefix: "a".into(),
         is_frozen: true,
     }));

@@ -8,7 +8,6 @@ use pb::command::Body;
 use proptest::prelude::Strategy;
 
 use crate::state::machine::deletion::untagged::MAX_UNTAGGED_PER_ENTRY;
-use crate::state::machine::extension::Extension;
 use crate::state::machine::tests::gc::tick;
 use crate::state::machine::tests::policies::set;
 use crate::state::machine::tests::replica::*;
@@ -201,7 +200,7 @@ fn expire_with_tags(replica: &mut Replica) {
         let json = serde_json::json!({"ExpireImages": {
             "repository": "a", "manifests": manifests, "days": 1, "at_ms": 5,
         }});
-        let body = serde_json::from_value::<Extension>(json).unwrap().into();
+        let body = extension(json);
         replica.propose_ok(body);
     }
     assert_eq!(untagged_since(replica, 100), None);

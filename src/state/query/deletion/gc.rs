@@ -8,8 +8,8 @@ use crate::db::decode::decode;
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
+use crate::state::machine::deletion::expired_tags::RetentionRun;
 use crate::state::machine::deletion::gc;
-use crate::state::machine::extension::RetentionRun;
 use crate::state::query::view::View;
 
 /// The reference state of a blob. Both fields are zero for a blob without a record.

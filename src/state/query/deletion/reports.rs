@@ -9,7 +9,6 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::state::keys;
 use crate::state::machine::deletion::in_use::{Clusters, MAX_CHANGES_PER_ENTRY, parse_clusters};
-use crate::state::machine::extension::Extension;
 use crate::state::query::view::View;
 
 const PAGE_SIZE: usize = 1000;
@@ -72,15 +71,14 @@ impl StoredReport {
                 .intersection(&self.images)
                 .map(ImageName::to_string),
         );
-        let mark = |batch: &[String]| Extension::MarkUnlisted {
-            name: self.name.clone(),
-            images: batch.to_vec(),
-            grace_ms,
+        let mark = |batch: &[String]| {
+            Body::MarkUnlisted(pb::MarkUnlisted {
+                name: self.name.clone(),
+                images: batch.to_vec(),
+                grace_ms,
+            })
         };
-        new.chunks(MAX_CHANGES_PER_ENTRY)
-            .map(mark)
-            .map(Body::from)
-            .collect()
+        new.chunks(MAX_CHANGES_PER_ENTRY).map(mark).collect()
     }
 
     /// Returns the commands that replace the report, or delete it if there is no `record`. Each one

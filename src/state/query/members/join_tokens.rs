@@ -9,9 +9,9 @@ use std::io;
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, Role};
 use crate::state::keys;
-use crate::state::machine::extension::{ExpectedRegion, RegionSettings};
 use crate::state::machine::members::joining;
 use crate::state::machine::members::node_info::NodeInfo;
+use crate::state::machine::members::region_settings::{ExpectedRegion, RegionSettings};
 use crate::state::query::view::View;
 
 /// Returns whether `region` has a node other than standbys. Only its removal ends that, because a

@@ -1,10 +1,9 @@
-//! Applies the extensions in their stored form, as commands and as steps.
+//! Applies the commands that cluster versions 15 to 18 stored as JSON, also as configuration steps.
 
 use pb::command::Body;
 use pb::configuration_step::Body as Step;
 use serde_json::{Value, json};
 
-use crate::state::machine::extension::Extension;
 use crate::state::machine::tests::replica::*;
 
 fn step(json: Value, prune: bool) -> Body {
@@ -82,7 +81,7 @@ fn retention_runs_are_recorded_from_version_16() {
         Value::Null,
     ] {
         let json = json!({"RecordRetentionRun": {"prefix": "a", "run": run}});
-        let body = serde_json::from_value::<Extension>(json).unwrap().into();
+        let body = extension(json);
         replica.propose_ok(body);
         assert_eq!(json!(replica.view().retention_run("a").unwrap()), run);
     }
@@ -100,7 +99,7 @@ fn a_changed_retention_rule_is_unconfirmed_until_its_run() {
     replica.propose_ok(Body::SetPolicy(pb::SetPolicy { prefix, set }));
     for (keep, is_unconfirmed) in [("9", true), ("10", false)] {
         let json = json!({"ConfirmRetentionRule": {"prefix": "a", "keep": keep}});
-        let body = serde_json::from_value::<Extension>(json).unwrap().into();
+        let body = extension(json);
         replica.propose_ok(body);
         assert_eq!(
             replica.view().is_rule_unconfirmed("a").unwrap(),
@@ -157,9 +156,7 @@ fn sessions_and_later_expiries_apply_only_to_their_kind_of_account() {
             false,
         ),
     ] {
-        let body = serde_json::from_value::<Extension>(json.clone())
-            .unwrap()
-            .into();
+        let body = extension(json.clone());
         assert_eq!(
             is_done(&replica.propose(1, body)),
             is_valid,
@@ -193,7 +190,7 @@ fn a_region_is_awaited_until_the_operator_gives_up() {
             0,
         ),
     ] {
-        replica.propose(1, serde_json::from_value::<Extension>(json).unwrap().into());
+        replica.propose(1, extension(json));
         assert_eq!(
             replica.view().awaited_nodes().unwrap().len(),
             awaited,
@@ -252,9 +249,7 @@ fn running_images_belong_to_their_report_and_reporter() {
             vec![],
         ),
     ] {
-        let body = serde_json::from_value::<Extension>(json.clone())
-            .unwrap()
-            .into();
+        let body = extension(json.clone());
         assert_eq!(
             is_done(&replica.propose(1, body)),
             is_valid,
@@ -274,7 +269,7 @@ fn running_images_belong_to_their_report_and_reporter() {
 fn a_freeze_admits_only_cache_fills_and_test_images() {
     let mut replica = Replica::new();
     let freeze = |prefix: &str, is_frozen| {
-        Body::from(Extension::SetFrozen {
+        Body::SetFrozen(pb::SetFrozen {
             prefix: prefix.into(),
             is_frozen,
         })
@@ -330,13 +325,10 @@ fn a_freeze_keeps_a_cached_tag_from_version_17() {
             })
         };
         replica.propose_ok(fetch(100, "v1"));
-        replica.propose_ok(
-            Extension::SetFrozen {
-                prefix: "a".into(),
-                is_frozen: true,
-            }
-            .into(),
-        );
+        replica.propose_ok(Body::SetFrozen(pb::SetFrozen {
+            prefix: "a".into(),
+            is_frozen: true,
+        }));
         replica.propose_ok(fetch(100, "v1"));
         replica.propose_ok(fetch(101, "new"));
         assert_eq!(
@@ -354,7 +346,7 @@ fn a_freeze_keeps_a_cached_tag_from_version_17() {
 fn the_acr_login_ends_with_its_upstream() {
     let (mut replica, name) = (Replica::new(), || "acr".to_owned());
     let set = |is_enabled| {
-        Body::from(Extension::SetAcrLogin {
+        Body::SetAcrLogin(pb::SetAcrLogin {
             name: name(),
             is_enabled,
         })
@@ -383,7 +375,7 @@ fn the_acr_login_ends_with_its_upstream() {
 fn token_hosts_end_with_their_upstream() {
     let (mut replica, name) = (Replica::new(), || "hub".to_owned());
     let approve = || {
-        Body::from(Extension::SetTokenHosts {
+        Body::SetTokenHosts(pb::SetTokenHosts {
             name: name(),
             hosts: vec!["auth.example".into()],
         })
