@@ -6,6 +6,8 @@
 //! |---|---|
 //! | [`model`] | Domain types and protobuf schemas |
 //! | [`util`] | Tasks, clocks, durable file operations and telemetry |
+//! | `audit` | The audit log |
+//! | `flow` | Memory, bandwidth and CPU limits of blob transfers |
 //! | [`db`] | Key-value store and write-ahead log |
 //! | [`net`] | Certificates, listeners and clients |
 //! | [`blobs`] | Blob storage on disk and in buckets |
@@ -19,7 +21,8 @@
 //! | `health` | The conditions of the cluster, its status, and the effects of outages |
 //! | [`api`] | The OCI, admin, peer and ops APIs, and the web console |
 //! | [`node`] | Configuration, startup, shutdown and backups |
-//! | `agent` | Image reports and pull routing in consuming Kubernetes clusters |
+//! | `client` | The client of the admin API |
+//! | `agent` | The programs that run in Kubernetes clusters: image reports, node setup and the rollout hook |
 //! | [`cli`] | The command line |
 //!
 //! `docs/development/architecture.md` describes the request flows and the numbered invariants
@@ -31,12 +34,15 @@
 
 mod agent;
 pub mod api;
+mod audit;
 pub mod auth;
 pub mod blobs;
 pub mod cli;
+mod client;
 mod cluster;
 pub mod consensus;
 pub mod db;
+mod flow;
 mod health;
 mod jobs;
 pub mod model;

@@ -10,9 +10,9 @@ use std::time::Duration;
 use jiff::Timestamp;
 use serde::{Deserialize, Serialize};
 
+use crate::audit::{Audit, Event, MAX_EVENTS};
 use crate::auth::audit_scope::AuditScope;
 use crate::net::peers::extension::JsonCall;
-use crate::util::audit::{Audit, Event, MAX_EVENTS};
 use crate::util::tasks::blocking;
 
 const MAX_AGE_SECONDS: u64 = 100 * 366 * 24 * 3600;

@@ -8,11 +8,11 @@ use std::io;
 
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
+use crate::audit::{CANCELED_NOTE, Event, Outcome, PUSH};
 use crate::model::access::Pattern;
 use crate::model::oci::RepositoryName;
 use crate::model::policy::{Settings, ancestors};
 use crate::state::View;
-use crate::util::audit::{CANCELED_NOTE, Event, Outcome, PUSH};
 
 /// Actions whose target is a policy prefix.
 const PREFIX_ACTIONS: [&str; 2] = ["policy-set", "policy-unset"];

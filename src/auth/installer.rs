@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use anyhow::anyhow;
 
+use crate::audit::{Event, Outcome};
 use crate::auth::bootstrap::{BOOTSTRAP_ACTOR, admin_record, bootstrap_authority};
 use crate::auth::secret::read_supplied_secret;
 use crate::auth::state::Login;
@@ -18,7 +19,6 @@ use crate::model::conditions::codes;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::net::certs::write_private;
-use crate::util::audit::{Event, Outcome};
 use crate::util::budget::Budget;
 use crate::util::disk_io::may_block;
 use crate::util::loops::Loop;

@@ -3,13 +3,13 @@
 
 use std::net::IpAddr;
 
+use crate::audit::{Event, Outcome};
 use crate::auth::error::Denied;
 use crate::auth::forwarded::Sender;
 use crate::auth::state::Login;
 use crate::model::access::Principal;
 use crate::model::access::networks::Networks;
 use crate::state::machine::access::networks::is_within;
-use crate::util::audit::{Event, Outcome};
 
 impl Login {
     /// Returns the address that network rules match. That of a proxy stands for any of its clients,

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use crate::audit::Audit;
 use crate::auth::forwarded::ReverseProxies;
 use crate::auth::issuers::Issuers;
 use crate::auth::ldap_outages::LdapOutages;
@@ -14,7 +15,6 @@ use crate::auth::throttle::Throttle;
 use crate::auth::token_cache::TokenCache;
 use crate::auth::untrusted_proxies::UntrustedProxies;
 use crate::consensus::Metadata;
-use crate::util::audit::Audit;
 use crate::util::last_used::LastUsed;
 use crate::util::loops::Loop;
 use crate::util::shared::share;

@@ -6,6 +6,7 @@ use std::sync::Mutex;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use crate::audit::Audit;
 use crate::auth::error::Denied;
 use crate::auth::forwarded::{RequestOrigin, ReverseProxies, with_tls_beyond_loopback};
 use crate::auth::issuers::Issuers;
@@ -20,7 +21,6 @@ use crate::auth::untrusted_proxies::UntrustedProxies;
 use crate::consensus::Metadata;
 use crate::model::access::{AccountName, Principal, ProviderName};
 use crate::state::View;
-use crate::util::audit::Audit;
 use crate::util::last_used::LastUsed;
 use crate::util::shared::Shared;
 use crate::util::tasks::Tasks;

@@ -6,10 +6,10 @@ use std::time::Duration;
 use reqwest::Method;
 
 use crate::api::types::{AuditLog, SigningKeys};
-use crate::cli::connection::Client;
+use crate::audit::{Event, MAX_EVENTS, Outcome};
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
-use crate::util::audit::{Event, MAX_EVENTS, Outcome};
+use crate::cli::output::Format;
+use crate::client::{Client, Failure};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:

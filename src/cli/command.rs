@@ -9,12 +9,13 @@ use crate::cli::connection::Connection;
 use crate::cli::images::{image, repo, risk};
 use crate::cli::kubernetes::{credential_provider, in_use};
 use crate::cli::lifecycle::{history, hold, recycle_bin, retention, usage};
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
 use crate::cli::{
     apply, audit, backup, certs, completions, config, dev, drill, gc, harbor, help, jobs, login,
     maintenance, manual, output, paths, policy, region, scanner, scrub, secrets, selftest, serve,
     signer, status, transfer, upgrade, upstream, verbs, verify, webhook,
 };
+use crate::client::Failure;
 
 /// A geo-replicated container registry.
 #[derive(Debug, Parser)]

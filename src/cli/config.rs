@@ -8,16 +8,17 @@ use std::path::{Path, PathBuf};
 use crate::auth::read_supplied_secret;
 use crate::blobs::Backend;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format, error_chain};
+use crate::cli::output::Format;
+use crate::client::{Failure, error_chain};
 use crate::net::certs::chain::Chain;
 use crate::net::certs::{Material, certified, join_secret_material};
 use crate::node::config::{
     Config, Draft, Problem, Setting, holds_state, likely_mistakes, sample, startup_problems,
     unsafe_settings,
 };
+use crate::state::keyring::Keyring;
 use crate::util::clock::wall_ms;
 use crate::util::input_file;
-use crate::util::keyring::Keyring;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {

@@ -6,9 +6,9 @@ use std::time::Duration;
 use reqwest::Method;
 
 use crate::api::types::{ConnectionCheck, ConnectionResult, TestedAddress, TestedConnection};
-use crate::cli::connection::Client;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::{Client, Failure};
 
 /// Longer than the nodes take to give up on a connection.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);

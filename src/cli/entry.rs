@@ -11,7 +11,8 @@ use crate::cli::connection::Connection;
 use crate::cli::dev;
 use crate::cli::kubernetes::rollout_hook;
 use crate::cli::names::{self, CommandLine};
-use crate::cli::output::{Failure, Format, report};
+use crate::cli::output::{Format, report};
+use crate::client::Failure;
 
 /// Parses the command line, runs the command, and returns the process exit code.
 pub fn main() -> ExitCode {

@@ -4,7 +4,7 @@ use std::io::{self, BufRead, BufReader, IsTerminal, Read};
 use std::path::Path;
 use std::sync::{LazyLock, Mutex};
 
-use crate::cli::output::failure::Failure;
+use crate::client::Failure;
 use crate::util::input_file;
 use crate::util::locks::Locked;
 

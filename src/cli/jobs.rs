@@ -1,9 +1,9 @@
 //! `roadstead jobs`: shows the state of the background jobs.
 
 use crate::api::types::{Job, Jobs};
-use crate::cli::connection::Client;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::{Client, Failure};
 
 pub async fn run(client: Client, format: Format) -> Result<(), Failure> {
     let jobs: Jobs = client.get("/api/v1/jobs").await?;

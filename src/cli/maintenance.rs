@@ -6,9 +6,9 @@ use std::time::Duration;
 use reqwest::Method;
 
 use crate::api::types::{Maintenance, MaintenanceRequest};
-use crate::cli::connection::Client;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::{Client, Failure};
 use crate::model::topology::RegionName;
 
 const PATH: &str = "/api/v1/maintenance";

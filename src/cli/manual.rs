@@ -4,7 +4,7 @@
 
 use std::path::PathBuf;
 
-use crate::cli::output::Failure;
+use crate::client::Failure;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {

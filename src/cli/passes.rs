@@ -13,8 +13,7 @@ use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use crate::cli::connection::Client;
-use crate::cli::output::{Failure, Progress};
+use crate::client::{Client, Failure, Progress};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// How long to wait for repairs after a pass ends, before reporting them as outstanding.

@@ -14,9 +14,9 @@ use crate::api::types::PolicySpec;
 use crate::api::types::{
     DeletionPreview, Policies, PolicyAt, PolicyChange, PolicyValue, PolicyValues,
 };
-use crate::cli::connection::Client;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::{Client, Failure};
 use crate::model::policy::{Findings, Key, Prefix, Signers};
 use crate::util::input_file;
 

@@ -9,9 +9,10 @@ use reqwest::Method;
 
 use crate::api::types::{Changed, Scanner, ScannerRequest, ScannerTest, Scanners};
 use crate::cli::accounts::path_segment;
-use crate::cli::connection::{Client, optional_secret};
-use crate::cli::output::{Failure, Format};
+use crate::cli::connection::optional_secret;
+use crate::cli::output::Format;
 use crate::cli::{input, output};
+use crate::client::{Client, Failure};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {

@@ -6,10 +6,10 @@ use reqwest::Method;
 use tokio::time::Instant;
 
 use crate::api::types::{NodeKeys, Secrets};
-use crate::cli::connection::{Client, retry_transient};
 use crate::cli::output;
-use crate::cli::output::{Failure, Format, Progress};
+use crate::cli::output::Format;
 use crate::cli::stopped_loops::warn_of_stopped_loops;
+use crate::client::{Client, Failure, Progress, retry_transient};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Covers a restart or an election.

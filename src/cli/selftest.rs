@@ -9,10 +9,10 @@ use reqwest::{Method, RequestBuilder, Response, StatusCode, Url, header};
 use sha2::Digest;
 
 use crate::api::types::Emptied;
-use crate::cli::connection::{Client, no_response};
 use crate::cli::output;
-use crate::cli::output::{Failure, Format, error_chain};
+use crate::cli::output::Format;
 use crate::cli::test_policy::{self, REPOSITORY};
+use crate::client::{Client, Failure, error_chain, no_response};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
 /// Marks generated test images.

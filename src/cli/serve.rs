@@ -12,8 +12,8 @@ use rustix::process::{
 
 use crate::cli::config::invalid_config;
 use crate::cli::kubernetes::pod_config;
-use crate::cli::output::{Failure, error_chain};
 use crate::cli::restart::restart;
+use crate::client::{Failure, error_chain};
 use crate::model::topology::{RegionName, Role};
 use crate::node;
 use crate::node::config::{

@@ -6,10 +6,10 @@ use reqwest::Method;
 
 use crate::api::types::{Changed, SignerChange, SignerList};
 use crate::cli::accounts::path_segment;
-use crate::cli::connection::Client;
 use crate::cli::input;
-use crate::cli::output::{Columns, Failure, Format, approximate_duration};
+use crate::cli::output::{Columns, Format, approximate_duration};
 use crate::cli::policy::confirm_closing;
+use crate::client::{Client, Failure};
 use crate::model::policy::{Prefix, is_under};
 use crate::util::clock::wall_ms;
 

@@ -13,10 +13,11 @@ use tokio::time::Instant;
 use crate::api::types::{
     LastDrill, ObjectStorage, Region, Repair, State, Status, StatusReport, Traffic,
 };
-use crate::cli::connection::{Client, Connection};
+use crate::cli::connection::Connection;
 use crate::cli::connection_check;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::{Client, Failure};
 use crate::model::conditions::{Code, codes};
 use crate::model::service::Availability;
 use crate::net::server::admin_socket::socket_path;

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use crate::api::types::StatusReport;
-use crate::cli::connection::Client;
 use crate::cli::output;
+use crate::client::Client;
 use crate::model::conditions::codes;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);

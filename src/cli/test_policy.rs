@@ -2,9 +2,8 @@
 //! repository is exempt only from a freeze of the whole registry.
 
 use crate::api::types::{PolicyAt, Usage};
-use crate::cli::connection::Client;
 use crate::cli::output;
-use crate::cli::output::Failure;
+use crate::client::{Client, Failure};
 use crate::model::units;
 
 pub(super) const REPOSITORY: &str = crate::model::policy::TEST_REPOSITORY;

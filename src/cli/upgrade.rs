@@ -7,9 +7,9 @@
 use reqwest::Method;
 
 use crate::api::types::{NodeRelease, Upgrade};
-use crate::cli::connection::Client;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::{Client, Failure};
 use crate::util::terminal::escape_line;
 
 const PATH: &str = "/api/v1/upgrade";

@@ -13,9 +13,9 @@ use std::time::Duration;
 use crate::api::types::{
     BlobVerification, FileCounts, MetadataVerification, NodeHash, OddFile, RegionFiles, Verdict,
 };
-use crate::cli::connection::{Client, FILE_SCAN_TIMEOUT};
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::{Client, FILE_SCAN_TIMEOUT, Failure};
 
 /// Exceeds the ten seconds that the server may spend querying the nodes.
 const METADATA_TIMEOUT: Duration = Duration::from_secs(20);

@@ -13,9 +13,10 @@ use crate::api::types::{
     may_contain_token,
 };
 use crate::cli::accounts::path_segment;
-use crate::cli::connection::{Client, optional_secret};
-use crate::cli::output::{Failure, Format};
+use crate::cli::connection::optional_secret;
+use crate::cli::output::Format;
 use crate::cli::{input, output};
+use crate::client::{Client, Failure};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {

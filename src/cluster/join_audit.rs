@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 use std::io;
 use std::time::Duration;
 
+use crate::audit::{Audit, Event, Outcome};
 use crate::consensus::Metadata;
 use crate::model::topology::NodeId;
-use crate::util::audit::{Audit, Event, Outcome};
 use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;
 

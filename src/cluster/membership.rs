@@ -18,9 +18,9 @@ use crate::model::topology::NodeId;
 use crate::net::certs::FileError;
 use crate::net::peers::{Identity, PeerError, Peers};
 use crate::state::COMMAND_VERSION;
+use crate::state::keyring::MISSING_KEY_REMEDY;
 use crate::state::machine::version::MIN_SERVING_VERSION;
 use crate::util::backoff::Backoff;
-use crate::util::keyring::MISSING_KEY_REMEDY;
 use crate::util::tasks::Tasks;
 
 const HELLO_TIMEOUT: Duration = Duration::from_secs(3);

@@ -8,7 +8,7 @@ use std::path::Path;
 
 use crate::db::kv::error::OpenError;
 use crate::model::proto::state::v1 as pb;
-use crate::util::keyring::KeyError;
+use crate::state::keyring::KeyError;
 
 /// A failed read or write of the replicated state.
 #[derive(Debug, thiserror::Error)]

@@ -13,6 +13,7 @@ use futures_util::Stream;
 use tokio::sync::{broadcast, watch};
 
 use crate::consensus::error::{Error, WriteError};
+use crate::consensus::findings::Findings;
 use crate::consensus::leader::leadership::Leader;
 use crate::consensus::leader::placement::LeaderPlacement;
 use crate::consensus::leader::propose::Proposer;
@@ -42,7 +43,6 @@ use crate::state::machine::deletion::deletion_plan::DeletionPlan;
 use crate::state::query::LostBlobs;
 use crate::state::query::view::View;
 use crate::util::budget::Budget;
-use crate::util::findings::Findings;
 use crate::util::locks::Locked;
 use crate::util::shared::Shared;
 use crate::util::telemetry::{JobRecords, Metrics, ScannerMetrics};

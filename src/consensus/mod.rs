@@ -22,6 +22,7 @@
 
 mod erase;
 mod error;
+pub(crate) mod findings;
 #[cfg(any(fuzzing, test))]
 pub mod fuzzing;
 mod halt;

@@ -16,7 +16,7 @@ use crate::net::certs::{FileError, TokenInvalid};
 use crate::net::server::ListenError;
 use crate::node::config::Config;
 use crate::node::remedy;
-use crate::util::keyring::KeyError;
+use crate::state::keyring::KeyError;
 
 /// A fatal node error.
 #[derive(Debug, thiserror::Error)]

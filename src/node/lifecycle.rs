@@ -15,6 +15,7 @@ use tokio::net::TcpListener;
 use crate::api::admin::{Api, Walks};
 use crate::api::ops::{Health, Purpose};
 use crate::api::{admin, distribution, migration, ops};
+use crate::audit::Audit;
 use crate::auth;
 use crate::auth::installer::Start;
 use crate::auth::{Login, ReverseProxies};
@@ -44,7 +45,6 @@ use crate::node::{
 };
 use crate::registry;
 use crate::registry::Registry;
-use crate::util::audit::Audit;
 use crate::util::clock::Clock;
 use crate::util::tasks::Tasks;
 use crate::util::telemetry::Metrics;

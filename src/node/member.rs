@@ -9,6 +9,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use crate::api::peer;
+use crate::audit::Audit;
 use crate::cluster::membership;
 use crate::cluster::membership::JoinError;
 use crate::cluster::repair::Repair;
@@ -27,7 +28,6 @@ use crate::node::error::NodeError;
 use crate::node::secrets_key::SecretsKey;
 use crate::registry::Registry;
 use crate::state::View;
-use crate::util::audit::Audit;
 use crate::util::clock::Clock;
 use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;

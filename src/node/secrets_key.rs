@@ -8,7 +8,7 @@ use base64::engine::general_purpose::STANDARD;
 use crate::net::certs::write_private;
 use crate::node::config::Config;
 use crate::node::error::NodeError;
-use crate::util::keyring::Keyring;
+use crate::state::keyring::Keyring;
 
 /// A node's keys before it is known whether its cluster needs one. The default has none.
 #[derive(Default)]

@@ -5,6 +5,7 @@
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, OnceLock};
 
+use crate::audit::Audit;
 use crate::consensus::{Metadata, Read};
 use crate::model::access::Principal;
 use crate::model::policy::KeylessSigner;
@@ -34,7 +35,6 @@ use crate::registry::uploads::service::Uploads;
 use crate::registry::upstream::cache::UpstreamCache;
 use crate::registry::upstream::claims::Claims;
 use crate::state::View;
-use crate::util::audit::Audit;
 use crate::util::shared::Shared;
 use crate::util::volume::Volume;
 

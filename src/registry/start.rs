@@ -6,8 +6,10 @@ use std::sync::{Arc, OnceLock};
 
 use tokio::sync::mpsc;
 
+use crate::audit::Audit;
 use crate::blobs::{Access, BadCopy, BlobStore};
 use crate::consensus::Metadata;
+use crate::flow::rate_limit::RateLimit;
 use crate::model::topology::DeltaMode;
 use crate::net::certs::ListenerTls;
 use crate::net::peers::Peers;
@@ -38,8 +40,6 @@ use crate::registry::uploads::service::Uploads;
 use crate::registry::uploads::table::Sessions;
 use crate::registry::upstream::cache::UpstreamCache;
 use crate::registry::upstream::claims::Claims;
-use crate::util::audit::Audit;
-use crate::util::rate_limit::RateLimit;
 use crate::util::shared::share;
 use crate::util::tasks::Tasks;
 use crate::util::telemetry::Metrics;

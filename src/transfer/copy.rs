@@ -15,6 +15,7 @@ use futures_util::future::BoxFuture;
 use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use tokio::sync::Semaphore;
 
+use crate::flow::rate_limit::RateLimit;
 use crate::model::oci::image_walk::{ImageWalk, MAX_WALKED_MANIFESTS, Visit};
 use crate::model::oci::{Descriptor, Digest, Manifest, Reference, RepositoryName, Tag};
 use crate::model::oci::{ImageName, children_of};
@@ -29,7 +30,6 @@ use crate::transfer::referrers::ReferrersIndex;
 use crate::transfer::source::Source;
 use crate::transfer::target::{TagMove, Target};
 use crate::util::locks::Locked;
-use crate::util::rate_limit::RateLimit;
 
 /// The number of blobs per manifest that are copied concurrently.
 const MAX_CONCURRENT_BLOBS: usize = 3;

@@ -1,7 +1,6 @@
 //! Process-wide utilities: task ownership, clocks, durable file operations, logging and metrics.
 
 pub(crate) mod atomic_file;
-pub(crate) mod audit;
 pub(crate) mod backoff;
 pub mod budget;
 pub(crate) mod cache;
@@ -11,12 +10,10 @@ pub(crate) mod closed_port;
 pub(crate) mod disk_io;
 pub(crate) mod disk_reads;
 pub mod durability;
-pub(crate) mod findings;
 #[cfg(test)]
 pub(crate) mod generated_files;
 pub(crate) mod http_client;
 pub(crate) mod input_file;
-pub(crate) mod keyring;
 pub(crate) mod last_used;
 pub(crate) mod locks;
 pub(crate) mod log_writer;
@@ -24,12 +21,8 @@ pub(crate) mod loop_panics;
 pub(crate) mod loops;
 pub(crate) mod per_client;
 pub(crate) mod proxy;
-pub(crate) mod push_pacing;
-pub(crate) mod rate_limit;
 pub(crate) mod remote_text;
 pub mod request_id;
-pub(crate) mod reverse_lines;
-mod rotated_log;
 pub(crate) mod shared;
 pub mod tasks;
 pub mod telemetry;
@@ -37,7 +30,6 @@ pub(crate) mod terminal;
 pub(crate) mod tls_failure;
 pub(crate) mod tls_trust;
 pub(crate) mod traces;
-pub(crate) mod transfer_budget;
 pub(crate) mod tuning;
 pub(crate) mod unix_socket;
 pub(crate) mod volume;

@@ -18,11 +18,11 @@ use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, Body as JsonBody, Caller, Route, internal_error, unavailable,
 };
 use crate::api::types::{BLOB_IS_LOST, BackupReport, BackupState, RegionBlobStore};
+use crate::audit::{Event, Outcome};
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::registry::Error;
 use crate::state::query::Absence;
-use crate::util::audit::{Event, Outcome};
 use crate::util::budget::Budget;
 use crate::util::clock::milliseconds;
 

@@ -21,6 +21,7 @@ use crate::api::types::{
     GarbageCount, GarbagePause, GarbagePaused, GarbagePlan, GarbageReport, GarbageRun, GarbageRuns,
     GarbageStays, GarbageThing, RegionGarbage,
 };
+use crate::audit::Outcome;
 use crate::model::oci::Digest;
 use crate::model::proto::peer::v1 as peer;
 use crate::model::proto::state::v1 as pb;
@@ -29,7 +30,6 @@ use crate::model::space::EarlyCount;
 use crate::model::topology::{NodeId, RegionName};
 use crate::net::peers::extension::{PlanEarlyCollection, StartEarlyCollection, VolumeQuery};
 use crate::state::query::NodeInfo;
-use crate::util::audit::Outcome;
 
 const PLAN_PATH: &str = "/api/v1/garbage";
 const RUN_PATH: &str = "/api/v1/garbage/run";

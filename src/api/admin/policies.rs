@@ -22,6 +22,7 @@ use crate::api::admin::call::{
 use crate::api::admin::configuration::{check_new_values, policy_step};
 use crate::api::admin::effects::Transition;
 use crate::api::types::{Policies, Policy, PolicyAt, PolicyChange, PolicyValue, PolicyValues};
+use crate::audit::Outcome;
 use crate::model::access::Pattern;
 use crate::model::policy::{Effective, Key, Prefix, Settings};
 use crate::model::proto::state::v1 as pb;
@@ -29,7 +30,6 @@ use crate::model::proto::state::v1::command::Body as Command;
 use crate::state::View;
 use crate::state::machine::configuration::command_of;
 use crate::state::policy_keys::{AnyKey, FURTHER_KEYS, FurtherKey, Storage};
-use crate::util::audit::Outcome;
 use crate::util::budget::Budget;
 use crate::util::clock::milliseconds;
 

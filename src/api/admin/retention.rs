@@ -16,6 +16,7 @@ use crate::api::types::{
     Expire, ExpireImages, ExpireTag, Expired, RetentionOf, RetentionPlan, RetentionTag,
     UntaggedImage,
 };
+use crate::audit::Outcome;
 use crate::jobs::retention::plan::{MAX_PLAN_TAGS, Plan, PlannedTag, Planner, due_tags};
 use crate::jobs::retention::tags::{RunError, delete_tags};
 use crate::jobs::retention::untagged_period::Clock;
@@ -24,7 +25,6 @@ use crate::model::access::Effect;
 use crate::model::oci::{Digest, RepositoryName, Tag};
 use crate::model::policy::{Prefix, PullCoverage, RetentionDecision, is_under};
 use crate::model::proto::state::v1 as pb;
-use crate::util::audit::Outcome;
 
 const RETENTION_PATH: &str = "/api/v1/retention/{*prefix}";
 

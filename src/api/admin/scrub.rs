@@ -15,12 +15,12 @@ use crate::api::admin::call::{
     parse_query,
 };
 use crate::api::types::{LostBlob, RegionScrub, ScrubPass, ScrubReport};
+use crate::audit::Outcome;
 use crate::model::proto::peer::v1 as peer;
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::RegionName;
 use crate::registry::scrub::percent;
 use crate::state::query::NodeInfo;
-use crate::util::audit::Outcome;
 
 const REPORT_PATH: &str = "/api/v1/scrub";
 const RUN_PATH: &str = "/api/v1/scrub/run";

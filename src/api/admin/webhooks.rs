@@ -18,6 +18,7 @@ use crate::api::types::{
     Changed, RejectedEvent, RejectedEvents, WebhookDelivery, WebhookReplay, WebhookRequest,
     WebhookTrouble, Webhooks, may_contain_token,
 };
+use crate::audit::Outcome;
 use crate::jobs::webhooks::{Endpoint, TEST_EVENT, clear_rejection};
 use crate::model::origin;
 use crate::model::proto::state::v1 as pb;
@@ -25,7 +26,6 @@ use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::webhook::{RequestBody, Webhook};
 use crate::state::View;
 use crate::state::machine::members::lineage::is_webhook_paused;
-use crate::util::audit::Outcome;
 
 const WEBHOOK_PATH: &str = "/api/v1/webhooks/{name}";
 const REPLAY_PATH: &str = "/api/v1/webhooks/{name}/replay";

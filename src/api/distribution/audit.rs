@@ -1,9 +1,9 @@
 //! Records the registry API's manifest pushes and deletions in the audit log.
 
 use crate::api::distribution::auth::Caller;
+use crate::audit::{Audit, Event, Outcome, PUSH};
 use crate::model::oci::{Algorithm, Digest, Reference, RepositoryName, Tag};
 use crate::registry::{Error, ManifestPut, PutManifest, Repository};
-use crate::util::audit::{Audit, Event, Outcome, PUSH};
 use crate::util::budget::Budget;
 
 /// Writes audit entries for one request.

@@ -13,13 +13,13 @@ use http::{HeaderValue, StatusCode, header};
 use crate::api::distribution::error::Failure;
 use crate::api::distribution::headers;
 use crate::api::distribution::route::Route;
+use crate::audit::{Event, Outcome};
 use crate::auth::{CI_USERNAME, Credentials, Denied, Login, RequestOrigin};
 use crate::model::access::{Action, Principal, Scope, Who};
 use crate::model::oci::RepositoryName;
 use crate::model::topology::AdminSocket;
 use crate::model::upstream::NAMES_HEADER;
 use crate::registry;
-use crate::util::audit::{Event, Outcome};
 
 /// `Retry-After` in seconds when the node is too busy to check a login.
 const BUSY_RETRY_AFTER: HeaderValue = HeaderValue::from_static("5");

@@ -21,13 +21,14 @@ use crate::api::distribution::uploads::{
 };
 use crate::api::distribution::{auth, headers, token};
 use crate::auth::{Login, RequestOrigin};
+use crate::flow::push_pacing;
 use crate::model::access::{Principal, Rights, Who};
 use crate::model::oci::{Reference, RepositoryName};
 use crate::registry;
 use crate::registry::AdmittedBy;
 use crate::registry::{Reading, Registry, Repository, Requested, Step};
 use crate::util::budget::Budget;
-use crate::util::{disk_reads, push_pacing};
+use crate::util::disk_reads;
 
 /// Marks a response that only `anonymous-from` has allowed, which a shared cache must not store.
 #[derive(Clone)]

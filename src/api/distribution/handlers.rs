@@ -19,13 +19,13 @@ use crate::api::distribution::headers::{etag, value};
 use crate::api::distribution::query::{Page, Query, next_referrers_link};
 use crate::api::distribution::range::parse_ranges;
 use crate::api::distribution::{auth, headers, multipart};
+use crate::flow::transfer_budget::TRANSFERS;
 use crate::model::oci::{Digest, OCI_INDEX, Reference, Tag};
 use crate::model::pulls::BLOCKED;
 use crate::registry::{
     DRAINING, Error, ManifestRequest, Precondition, PutManifest, Registry, Repository, resolve_all,
 };
 use crate::util::budget::Budget;
-use crate::util::transfer_budget::TRANSFERS;
 
 pub(super) type HandlerResult = Result<Response, Failure>;
 

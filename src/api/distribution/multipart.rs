@@ -13,9 +13,9 @@ use http::{StatusCode, header};
 
 use crate::api::distribution::error::Failure;
 use crate::api::distribution::headers;
+use crate::flow::transfer_budget::TRANSFERS;
 use crate::model::oci::Digest;
 use crate::registry::{BlobBody, Repository};
-use crate::util::transfer_budget::TRANSFERS;
 
 /// Returns the boundary and headers that precede one part.
 fn part_header(boundary: &str, range: &Range<u64>, size: u64) -> String {

@@ -26,10 +26,10 @@ use tokio_util::io::StreamReader;
 
 use crate::api::peer::gate::Caller;
 use crate::api::peer::uploads::with_idle_timeout;
+use crate::flow::transfer_budget::TRANSFERS;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::net::peers::{BASE_HEADER, SIZE_HEADER};
 use crate::registry::{Error, FramesRequest, MAX_CANDIDATES, Registry};
-use crate::util::transfer_budget::TRANSFERS;
 
 /// The minimum time between two progress reports of one transfer.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(10);

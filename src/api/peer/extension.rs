@@ -9,6 +9,7 @@ use axum::{Extension, Json, Router};
 use http::StatusCode;
 
 use crate::api::peer::gate::Caller;
+use crate::audit::Audit;
 use crate::auth::audit_query::AuditQuery;
 use crate::consensus::Metadata;
 use crate::model::pulls::PullQuery;
@@ -16,7 +17,6 @@ use crate::net::peers::extension::{
     ActivityQuery, JsonCall, PlanEarlyCollection, StartEarlyCollection, VolumeQuery,
 };
 use crate::registry::Registry;
-use crate::util::audit::Audit;
 
 pub fn routes(registry: Registry) -> Router {
     route(|registry: Registry, query: PullQuery| async move { registry.pull_records().query(query).await })

@@ -4,6 +4,7 @@ use tonic::service::Routes;
 
 use crate::api::peer::gate::Gate;
 use crate::api::peer::{blobs, extension, gate, services, snapshots, tunnels, uploads};
+use crate::audit::Audit;
 use crate::cluster::repair::Repair;
 use crate::consensus::Metadata;
 use crate::model::proto::peer::v1::blobs_server::BlobsServer;
@@ -13,7 +14,6 @@ use crate::model::proto::peer::v1::metadata_server::MetadataServer;
 use crate::model::proto::peer::v1::raft_server::RaftServer;
 use crate::net::peers::Peers;
 use crate::registry::Registry;
-use crate::util::audit::Audit;
 
 /// Maximum gRPC message size. Must match the limit of the client in `net::peers`.
 const MAX_MESSAGE_SIZE: usize = 32 << 20;

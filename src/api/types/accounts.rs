@@ -243,7 +243,7 @@ pub struct Session {
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct AuditLog {
     pub region: String,
-    pub events: Vec<crate::util::audit::Event>,
+    pub events: Vec<crate::audit::Event>,
     /// The regions whose entries are merged. Absent with `all_nodes=false`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub regions: Option<Vec<String>>,

@@ -7,6 +7,7 @@ use std::io;
 
 use secrecy::SecretString;
 
+use crate::audit::{Event, Outcome};
 use crate::auth::error::Denied;
 use crate::auth::forwarded::Sender;
 use crate::auth::sso::error::SignInError;
@@ -15,7 +16,6 @@ use crate::auth::state::Login;
 use crate::auth::{account_name, passwords};
 use crate::model::access::{Principal, Provider, Who};
 use crate::state::query::accounts::Account;
-use crate::util::audit::{Event, Outcome};
 
 impl Login {
     /// Checks `password` against the hash stored at the account's latest LDAP login. Returns `None`

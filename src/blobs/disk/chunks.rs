@@ -13,7 +13,7 @@ use bytes::{Bytes, BytesMut};
 use tokio::task::JoinHandle;
 
 use crate::blobs::disk::blob::{Blob, chunk_end};
-use crate::util::transfer_budget::{LARGE_BYTES, Pace, SMALL_BYTES};
+use crate::flow::transfer_budget::{LARGE_BYTES, Pace, SMALL_BYTES};
 
 const DISK_CHUNK_BYTES: u64 = 512 << 10;
 /// The HTTP server holds no more chunks than this.

@@ -16,13 +16,13 @@ use tokio::time::timeout;
 
 use crate::blobs::disk::blob::{Blob, chunk_end};
 use crate::blobs::object_storage::bucket::Bucket;
+use crate::flow::transfer_budget::{Reservation, SMALL_BYTES, TRANSFERS};
 use crate::model::oci::Digest;
 use crate::util::durability;
 use crate::util::durability::WriteKind;
 use crate::util::locks::Locked;
 use crate::util::per_client::PerKey;
 use crate::util::tasks::blocking;
-use crate::util::transfer_budget::{Reservation, SMALL_BYTES, TRANSFERS};
 use crate::util::volume::Volume;
 
 /// Downloads are aligned to this size, which makes it the smallest range that a fill fetches.

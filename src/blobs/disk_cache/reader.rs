@@ -11,8 +11,8 @@ use bytes::{Bytes, BytesMut};
 
 use crate::blobs::disk::blob::chunk_end;
 use crate::blobs::disk_cache::fill::{CachedBlob, Fill, MIN_FETCH_BYTES, Piece, RUN_BYTES};
+use crate::flow::transfer_budget::{LARGE_BYTES, Pace, SMALL_BYTES};
 use crate::util::tasks::blocking;
-use crate::util::transfer_budget::{LARGE_BYTES, Pace, SMALL_BYTES};
 
 /// Runs that are downloaded concurrently for a reader that keeps up, because stores limit the
 /// throughput of each connection.

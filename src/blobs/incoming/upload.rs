@@ -23,13 +23,14 @@ use crate::blobs::disk::checksums::Checksums;
 use crate::blobs::disk::open_file::OpenFile;
 use crate::blobs::disk::space::SpaceManager;
 use crate::blobs::incoming::upload_reader::{Progress, UploadReader};
+use crate::flow::push_pacing;
+use crate::flow::transfer_budget::{Reservation, SMALL_BYTES, TRANSFERS};
 use crate::model::fault::Fault;
 use crate::model::oci::{Algorithm, Digest, Hasher};
+use crate::util::durability;
 use crate::util::durability::sync_parent;
 use crate::util::tasks::blocking;
-use crate::util::transfer_budget::{Reservation, SMALL_BYTES, TRANSFERS};
 use crate::util::volume::WritePermit;
-use crate::util::{durability, push_pacing};
 
 /// Appended data is buffered up to this size, or to a small one if the transfer budget is used up.
 /// One more batch may be in the middle of being written.

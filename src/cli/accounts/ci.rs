@@ -11,7 +11,8 @@ use crate::cli::accounts::arguments::{GRANTS_HELP, LimitArgs, NewAccountArgs};
 use crate::cli::accounts::session::{Session, account_path, new_account};
 use crate::cli::connection::Connection;
 use crate::cli::input;
-use crate::cli::output::{self, Failure, Format};
+use crate::cli::output::{self, Format};
+use crate::client::Failure;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {

@@ -10,7 +10,8 @@ use crate::cli::accounts::session::{EMPTY_LIST, Session, path_segment, permanent
 use crate::cli::connection::Connection;
 use crate::cli::login::grants;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::Failure;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {

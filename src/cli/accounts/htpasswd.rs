@@ -11,8 +11,8 @@ use crate::api::types::{Accounts, Made, NewAccount};
 use crate::auth::is_bcrypt;
 use crate::cli::accounts::arguments::NewAccountArgs;
 use crate::cli::accounts::session::{Session, account_path, new_account};
-use crate::cli::output::Failure;
 use crate::cli::{input, output};
+use crate::client::Failure;
 
 /// One entry of the `htpasswd` file.
 #[derive(Debug, PartialEq, Eq, serde::Serialize)]

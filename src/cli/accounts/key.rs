@@ -6,7 +6,8 @@ use crate::api::types::NewAccount;
 use crate::cli::accounts::arguments::{GRANTS_HELP, LimitArgs, NewAccountArgs, RotateArgs};
 use crate::cli::accounts::session::{Session, account_path, new_account};
 use crate::cli::connection::Connection;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::Failure;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {

@@ -15,8 +15,9 @@ use crate::api::types::{
 use crate::cli::accounts::ci::parse_claims;
 use crate::cli::accounts::session::{Session, path_segment};
 use crate::cli::connection::{Connection, optional_secret};
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
 use crate::cli::{input, output};
+use crate::client::Failure;
 
 const ADD_HELP: &str = "\
 For OpenID Connect, first register Roadstead with the provider as a web application. Use this

@@ -17,10 +17,11 @@ use crate::api::types::{
     self, Account, AccountNetworks, Accounts, Changed, GrantOf, Made, NewAccount, Rotation,
 };
 use crate::cli::accounts::arguments::{GrantArgs, LimitArgs, NewAccountArgs, RotateArgs};
-use crate::cli::connection::{Client, Connection, docker_config};
+use crate::cli::connection::{Connection, docker_config};
 use crate::cli::login::grants;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::{Client, Failure};
 use crate::model::access::{Grant, Rights};
 use crate::util::clock::wall_ms;
 

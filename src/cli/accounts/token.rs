@@ -10,7 +10,8 @@ use crate::cli::accounts::arguments::{
 };
 use crate::cli::accounts::session::{Session, account_path, new_account};
 use crate::cli::connection::Connection;
-use crate::cli::output::{self, Failure, Format};
+use crate::cli::output::{self, Format};
+use crate::client::Failure;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {

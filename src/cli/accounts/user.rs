@@ -14,7 +14,8 @@ use crate::cli::accounts::arguments::{GRANTS_HELP, GrantArgs, LimitArgs, NewAcco
 use crate::cli::accounts::htpasswd;
 use crate::cli::accounts::session::{Session, account_path, new_account};
 use crate::cli::connection::{Connection, password_from_stdin, prompt_password};
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::Failure;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {

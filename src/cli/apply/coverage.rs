@@ -5,8 +5,8 @@ use std::collections::HashMap;
 use serde_json::Value;
 
 use crate::api::types::{Configuration, ConfigurationPlan};
-use crate::cli::connection::Client;
 use crate::cli::names::describe_declared;
+use crate::client::Client;
 
 /// The most names that are checked, with one request each.
 const MAX_NAMES: usize = 100;

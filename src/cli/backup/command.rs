@@ -8,7 +8,8 @@ use rustix::process::umask;
 use crate::cli::backup::location::Location;
 use crate::cli::backup::{create, list, restore, verify};
 use crate::cli::connection::Connection;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::Failure;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {

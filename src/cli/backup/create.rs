@@ -16,9 +16,9 @@ use crate::api::types::{BackupReport, BackupState};
 use crate::cli::backup::download;
 use crate::cli::backup::location::Location;
 use crate::cli::backup::report::{location_failure, render_digests};
-use crate::cli::connection::Client;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format, Progress};
+use crate::cli::output::Format;
+use crate::client::{Client, Failure, Progress};
 use crate::model::oci::Digest;
 use crate::node::backup;
 use crate::node::backup::{Manifest, Pruned, Store, Writer};
@@ -195,7 +195,7 @@ async fn prune(
         Failure::other(
             format!(
                 "the backup succeeded, but pruning failed: {}",
-                output::error_chain(&error)
+                crate::client::error_chain(&error)
             ),
             "fix the cause, or delete the directory of an unreadable generation; the next backup \
              with `--keep` prunes again",

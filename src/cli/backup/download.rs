@@ -15,9 +15,7 @@ use crate::api::admin::STALENESS;
 use crate::api::types::BLOB_IS_LOST;
 use crate::blobs::file_tree::Chunks;
 use crate::cli::backup::report::location_failure;
-use crate::cli::connection::{Client, no_response};
-use crate::cli::output;
-use crate::cli::output::Failure;
+use crate::client::{Client, Failure, no_response};
 use crate::model::oci::Digest;
 use crate::node::backup::{Draft, Error, Writer};
 
@@ -46,7 +44,7 @@ fn body_stream(response: Response) -> Chunks<'static> {
     let chunks = stream::try_unfold(response, |mut response| async move {
         let reason = match tokio::time::timeout(IDLE_TIMEOUT, response.chunk()).await {
             Ok(Ok(chunk)) => return Ok(chunk.map(|chunk| (chunk, response))),
-            Ok(Err(error)) => output::error_chain(&error),
+            Ok(Err(error)) => crate::client::error_chain(&error),
             Err(_) => format!("no data received for {IDLE_TIMEOUT:?}"),
         };
         Err(io::Error::other(Interrupted(reason)))

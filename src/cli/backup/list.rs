@@ -9,7 +9,8 @@ use serde::Serialize;
 use crate::cli::backup::location::Location;
 use crate::cli::backup::report::location_failure;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::Failure;
 use crate::node::backup;
 use crate::node::backup::{Generation, Manifest};
 

@@ -8,7 +8,7 @@ use reqwest::Url;
 use crate::blobs::Access;
 use crate::cli::backup::report::location_failure;
 use crate::cli::output;
-use crate::cli::output::Failure;
+use crate::client::Failure;
 use crate::node::backup;
 use crate::node::backup::Store;
 

@@ -1,6 +1,6 @@
 //! Error conversion and output shared by the backup and recovery commands.
 
-use crate::cli::output::{Failure, error_chain};
+use crate::client::{Failure, error_chain};
 use crate::node::backup::{Error, ImageList, Precautions};
 
 /// The maximum number of digests that a report lists individually.

@@ -15,14 +15,15 @@ use crate::cli::backup::location::Location;
 use crate::cli::backup::report::{
     failure, location_failure, render_digests, render_images, render_precautions,
 };
-use crate::cli::output::{Failure, Format, Progress, error_chain};
+use crate::cli::output::Format;
 use crate::cli::{config, output};
+use crate::client::{Failure, Progress, error_chain};
 use crate::model::topology::RegionName;
 use crate::net::certs::{FileError, write_private};
 use crate::node;
 use crate::node::backup;
 use crate::node::backup::{Keys, Restored};
-use crate::util::keyring::Keyring;
+use crate::state::keyring::Keyring;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {

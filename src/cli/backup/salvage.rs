@@ -4,7 +4,8 @@ use std::path::Path;
 
 use crate::cli::backup::report::{render_images, render_precautions};
 use crate::cli::backup::restore::with_data_dir;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::Failure;
 use crate::node::backup::recover::salvage::{Report, salvage};
 
 pub async fn run(data_dir: &Path, replace: bool, format: Format) -> Result<(), Failure> {

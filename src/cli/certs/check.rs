@@ -13,8 +13,9 @@ use rustls::pki_types::CertificateDer;
 use tokio::net::TcpStream;
 
 use crate::cli::certs::issue::{DAY, file_failure, format_date};
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
 use crate::cli::{config, output};
+use crate::client::Failure;
 use crate::model::topology::RegionName;
 use crate::net::certs::chain::{Chain, ClientNames};
 use crate::net::certs::{
@@ -126,7 +127,7 @@ fn inspect_peer(
             .leaf()
             .filter(|leaf| region.is_some_and(|own| *own != leaf.region))
             .map(|leaf| format!("is for region {}", leaf.region)),
-        Err(error) => Some(output::error_chain(&error)),
+        Err(error) => Some(crate::client::error_chain(&error)),
     };
     let label = format!("peer: {}", files.own.cert.display());
     let mut checks = vec![inspect(label, &chain, None, problem)];
@@ -143,7 +144,7 @@ fn inspect_registry((files, names): &RegistryFiles) -> Result<CertificateCheck, 
     let chain = certificates(&files.cert).map_err(file_failure)?;
     let problem = certified(files)
         .err()
-        .map(|error| output::error_chain(&error));
+        .map(|error| crate::client::error_chain(&error));
     let label = format!("registry: {}", files.cert.display());
     Ok(inspect(label, &chain, Some(names), problem))
 }

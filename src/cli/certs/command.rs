@@ -4,7 +4,8 @@ use std::path::PathBuf;
 
 use crate::cli::certs::check;
 use crate::cli::certs::issue::{DAY, init_ca, issue};
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::Failure;
 use crate::model::topology::RegionName;
 use crate::net::certs::SubjectNames;
 

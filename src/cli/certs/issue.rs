@@ -6,8 +6,8 @@ use std::time::{Duration, SystemTime};
 use jiff::civil::Date;
 use secrecy::ExposeSecret;
 
-use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::Failure;
 use crate::model::timestamp;
 use crate::net::certs::{
     Authority, CertFiles, FileError, Material, PeerFiles, SubjectNames, certificate_pem,
@@ -20,7 +20,7 @@ pub const DAY: Duration = Duration::from_secs(24 * 3600);
 
 /// Converts an unreadable, unwritable or invalid certificate file into a CLI failure.
 pub fn file_failure(error: FileError) -> Failure {
-    let message = output::error_chain(&error);
+    let message = crate::client::error_chain(&error);
     Failure::refused(message, "fix the problem and try again")
 }
 

@@ -7,7 +7,7 @@ use std::path::PathBuf;
 
 use serde::{Deserialize, Serialize};
 
-use crate::cli::output::Failure;
+use crate::client::Failure;
 use crate::util::atomic_file::{self, OnSyncFailure, PRIVATE_MODE};
 use crate::util::input_file;
 

@@ -16,8 +16,7 @@ use base64::engine::general_purpose::STANDARD;
 use secrecy::{ExposeSecret, SecretString};
 use serde_json::{Map, Value, json};
 
-use crate::cli::connection::credential::Credential;
-use crate::cli::output::Failure;
+use crate::client::{Credential, Failure};
 use crate::util::atomic_file::{self, OnSyncFailure, PRIVATE_MODE};
 use crate::util::input_file;
 

@@ -10,11 +10,10 @@ use std::time::Duration;
 use reqwest::redirect;
 use secrecy::SecretString;
 
-use crate::cli::connection::client::Client;
-use crate::cli::connection::credential::{Credential, password_from_stdin, prompt_password};
 use crate::cli::connection::default_cluster::DefaultCluster;
 use crate::cli::connection::docker_config;
-use crate::cli::output::Failure;
+use crate::cli::connection::password::{password_from_stdin, prompt_password};
+use crate::client::{Client, Credential, Failure};
 use crate::model::policy::admission::CLI_PRODUCT;
 use crate::net::server::admin_socket::socket_path;
 use crate::util::unix_socket::socket_address;

@@ -6,9 +6,9 @@ use std::sync::OnceLock;
 
 use secrecy::SecretString;
 
-use crate::cli::connection::credential::{password_from_stdin, prompt_password};
+use crate::cli::connection::password::{password_from_stdin, prompt_password};
 use crate::cli::input;
-use crate::cli::output::Failure;
+use crate::client::Failure;
 
 const PASSWORD_ENV_VAR: &str = "ROADSTEAD_REGISTRY_PASSWORD";
 

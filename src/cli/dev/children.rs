@@ -19,7 +19,7 @@ use crate::auth::PASSWORD_VARIABLE;
 use crate::cli::dev::control::RegionState;
 use crate::cli::dev::parent::PARENT_PID_ENV_VAR;
 use crate::cli::dev::plan::{Plan, Region};
-use crate::cli::output::Failure;
+use crate::client::Failure;
 
 /// Enables failure drills, which are harmless on a development cluster.
 const DRILLS_ENV_VAR: &str = "ROADSTEAD_DRILLS__ENABLED";

@@ -3,7 +3,8 @@
 use crate::cli::dev::arguments::{Args, Command};
 use crate::cli::dev::control::{ClusterState, Request, send_request};
 use crate::cli::dev::supervisor;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::Failure;
 
 pub async fn run(args: Args, format: Format) -> Result<(), Failure> {
     let request = match args.command {

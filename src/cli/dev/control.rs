@@ -17,7 +17,8 @@ use tokio::sync::{mpsc, oneshot};
 use crate::api::types::ErrorBody;
 use crate::cli::dev::plan::Region;
 use crate::cli::output;
-use crate::cli::output::{Failure, quoted};
+use crate::cli::output::quoted;
+use crate::client::Failure;
 use crate::util::tasks::Tasks;
 use crate::util::unix_socket::socket_address;
 

@@ -8,7 +8,7 @@ use secrecy::SecretString;
 
 use crate::auth::{PASSWORD_FILE, initial_password};
 use crate::cli::dev::arguments::MAX_REGIONS;
-use crate::cli::output::Failure;
+use crate::client::Failure;
 
 /// The initial admin's password, and the file that stores it.
 #[derive(Clone, Debug)]

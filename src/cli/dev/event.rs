@@ -5,7 +5,8 @@ use serde::Serialize;
 use crate::cli::dev::control::RegionState;
 use crate::cli::dev::plan::Plan;
 use crate::cli::dev::tour;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::Failure;
 
 /// The initial admin's credentials, in a cluster started with `--auth`.
 #[derive(Serialize)]

@@ -3,7 +3,7 @@
 //! The kernel sends the parent-death signal when the *thread* that spawned a child exits. Children
 //! must therefore be spawned from the main thread.
 
-use crate::cli::output::Failure;
+use crate::client::Failure;
 
 /// The environment variable that passes the PID of `roadstead dev` to its children.
 pub const PARENT_PID_ENV_VAR: &str = "ROADSTEAD_DEV_PARENT";

@@ -11,7 +11,8 @@ use crate::cli::dev::directory::{
 };
 use crate::cli::dev::settings::MAX_VOTERS;
 use crate::cli::dev::settings::{ProxyConfig, Settings};
-use crate::cli::output::{Failure, quoted};
+use crate::cli::output::quoted;
+use crate::client::Failure;
 
 /// Everything needed to start a `dev` cluster. Holds the lock on its data directory.
 pub struct Plan {

@@ -15,7 +15,7 @@ use crate::auth::ADMIN;
 use crate::cli::dev::directory::Admin;
 use crate::cli::dev::plan::{Plan, Region};
 use crate::cli::dev::settings::MAX_VOTERS;
-use crate::cli::output::Failure;
+use crate::client::Failure;
 use crate::net::server::admin_socket::socket_path;
 use crate::util::http_client;
 

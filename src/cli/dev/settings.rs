@@ -11,7 +11,7 @@ use serde::{Deserialize, Serialize};
 use tokio::time::Instant;
 
 use crate::cli::dev::arguments::Args;
-use crate::cli::output::Failure;
+use crate::client::Failure;
 
 const DEFAULT_REGIONS: u16 = 3;
 /// Further regions are learners.

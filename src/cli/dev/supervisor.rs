@@ -20,7 +20,8 @@ use crate::cli::dev::event::{Admin, Event};
 use crate::cli::dev::plan::Plan;
 use crate::cli::dev::ready::Clients;
 use crate::cli::dev::{control, latency, ready, tour};
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::Failure;
 use crate::util::tasks::Tasks;
 
 type Reply = oneshot::Sender<Result<ClusterState, Failure>>;

@@ -9,12 +9,11 @@
 use futures_util::future::join_all;
 
 use crate::api::types::{Contents, UntaggedManifests};
-use crate::cli::connection::Client;
 use crate::cli::images::delete::delete_reference;
 use crate::cli::images::tags::{page_after, repository_tags};
-use crate::cli::output::Failure;
 use crate::cli::selftest;
 use crate::cli::test_policy::REPOSITORY;
+use crate::client::{Client, Failure};
 use crate::model::oci::RepositoryName;
 
 const BATCH_SIZE: usize = 16;

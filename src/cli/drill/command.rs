@@ -9,13 +9,14 @@ use clap::ValueEnum;
 use reqwest::Method;
 
 use crate::api::types::{DrillReport, Drills, Scenario};
-use crate::cli::connection::{Client, Connection};
+use crate::cli::connection::Connection;
 use crate::cli::drill::execute::RunArgs;
 use crate::cli::drill::plan::{ALL_SCENARIOS, DRILLS_PATH, ScenarioArgs, check_preflight, plan};
 use crate::cli::drill::report::ReportFormat;
 use crate::cli::drill::{execute, preconditions, report};
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
 use crate::cli::{maintenance, output, test_policy};
+use crate::client::{Client, Failure};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {

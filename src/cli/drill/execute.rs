@@ -21,7 +21,7 @@ use tokio_util::sync::CancellationToken;
 use crate::api::types::{
     DrillEvent, DrillPlan, DrillReport, DrillStarted, Drills, GoOn, Scenario, State, Status,
 };
-use crate::cli::connection::{Client, Connection, is_loopback};
+use crate::cli::connection::{Connection, is_loopback};
 use crate::cli::drill::cleanup::clean_up;
 use crate::cli::drill::failures::failures;
 use crate::cli::drill::guarantees::Checks;
@@ -31,8 +31,9 @@ use crate::cli::drill::plan::{DRILLS_PATH, ScenarioArgs, check_preflight};
 use crate::cli::drill::probe::{Images, Measurements, Probe};
 use crate::cli::drill::servers::Addresses;
 use crate::cli::drill::{baseline, preconditions, probe, report, shared_name};
-use crate::cli::output::{Failure, Format, with_elapsed_time};
+use crate::cli::output::Format;
 use crate::cli::{output, test_policy};
+use crate::client::{Client, Failure, with_elapsed_time};
 use crate::model::drill_checks::{CheckResult, Kind};
 use crate::model::topology::RegionName;
 use crate::util::clock::{milliseconds, wall_ms};

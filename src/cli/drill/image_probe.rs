@@ -9,11 +9,11 @@ use futures_util::future::join_all;
 use reqwest::{Method, StatusCode, header};
 use tokio::time::Instant;
 
-use crate::cli::connection::Client;
 use crate::cli::drill::servers::Server;
 use crate::cli::selftest;
 use crate::cli::selftest::Image;
 use crate::cli::test_policy::{Naming, REPOSITORY};
+use crate::client::Client;
 
 /// How long a pull waits for its region to stop marking responses as stale.
 const FRESHNESS_TIMEOUT: Duration = Duration::from_secs(60);

@@ -11,7 +11,6 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::types::{DrillPlan, Scenario, Status};
-use crate::cli::connection::Client;
 use crate::cli::drill::guarantees::{
     Checks, Outcome, all_succeeded, describe_slowest, not_delayed, observed_within, seconds,
     select, served_within,
@@ -23,6 +22,7 @@ use crate::cli::drill::servers::Server;
 use crate::cli::selftest::Image;
 use crate::cli::test_policy::Naming;
 use crate::cli::{output, selftest};
+use crate::client::Client;
 use crate::model::drill_checks::{CheckId, Kind};
 
 const STATUS_PATH: &str = "/api/v1/status";

@@ -7,9 +7,8 @@ use std::time::Duration;
 use reqwest::Method;
 
 use crate::api::types::{DrillPlan, DrillRequest, Scenario};
-use crate::cli::connection::Client;
 use crate::cli::output;
-use crate::cli::output::Failure;
+use crate::client::{Client, Failure};
 use crate::model::topology::RegionName;
 
 pub const DRILLS_PATH: &str = "/api/v1/drills";

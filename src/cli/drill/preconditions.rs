@@ -2,12 +2,11 @@
 //! write nothing.
 
 use crate::api::types::{DrillCheck, DrillPlan, DrillRequest, Status};
-use crate::cli::connection::Client;
 use crate::cli::drill::image_probe::Operation;
 use crate::cli::drill::plan::{ScenarioArgs, plan};
 use crate::cli::drill::probe::is_expected;
 use crate::cli::drill::servers::{Addresses, Server};
-use crate::cli::output::Failure;
+use crate::client::{Client, Failure};
 
 /// A drill whose preconditions have been checked. They hold if no check of `plan` has failed.
 pub struct Planned {

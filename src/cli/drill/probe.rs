@@ -14,14 +14,14 @@ use tokio::time::{Instant, timeout};
 use tokio_util::sync::CancellationToken;
 
 use crate::api::types::{DrillPlan, Scenario};
-use crate::cli::connection::Client;
 use crate::cli::drill::guarantees::seconds;
 use crate::cli::drill::image_probe::{Attempt, Operation};
 use crate::cli::drill::servers::Server;
 use crate::cli::drill::streamed_push;
+use crate::cli::selftest;
 use crate::cli::selftest::{Image, region_of};
 use crate::cli::test_policy::REPOSITORY;
-use crate::cli::{output, selftest};
+use crate::client::Client;
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// A push or pull through a shared name is given up after this time, because it may have reached the
@@ -216,7 +216,7 @@ pub async fn missing<'a>(
         let response = head
             .send()
             .await
-            .map_err(|error| output::error_chain(&error))?;
+            .map_err(|error| crate::client::error_chain(&error))?;
         match response.status() {
             StatusCode::OK => {}
             StatusCode::NOT_FOUND => missing.push(*digest),

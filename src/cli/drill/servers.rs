@@ -9,9 +9,8 @@ use futures_util::future::join_all;
 use reqwest::{Method, StatusCode};
 
 use crate::api::types::{DrillCheck, Regions};
-use crate::cli::connection::Client;
-use crate::cli::output::{Failure, error_chain};
 use crate::cli::selftest::region_of;
+use crate::client::{Client, Failure, error_chain};
 use crate::model::drill_checks::Subject;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -10,11 +10,11 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use reqwest::{Body, Method, Response, StatusCode, header};
 
-use crate::cli::connection::Client;
 use crate::cli::selftest::{
     BLOB_MEDIA_TYPE, Content, Image, expect_status, finish_request, manifest_request, start_upload,
     upload_url,
 };
+use crate::client::Client;
 
 /// The pause in the middle of each body, in which a proxy starts to pass the request on.
 const PAUSE: Duration = Duration::from_millis(50);

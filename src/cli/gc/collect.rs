@@ -9,10 +9,10 @@ use std::time::Duration;
 use reqwest::Method;
 
 use crate::api::types::{GarbageRun, GarbageRuns};
-use crate::cli::connection::Client;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
 use crate::cli::passes::{Pass, Stage, ensure_all_responded};
 use crate::cli::{output, passes};
+use crate::client::{Client, Failure};
 
 pub const GC_RUN_PATH: &str = "/api/v1/garbage/run";
 

@@ -5,10 +5,10 @@ use std::time::Duration;
 use reqwest::Method;
 
 use crate::api::types::{GarbagePause, GarbagePaused};
-use crate::cli::connection::Client;
 use crate::cli::gc::{collect, plan};
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::{Client, Failure};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {

@@ -5,10 +5,10 @@
 //! garbage collection is blocked.
 
 use crate::api::types::{GarbageCount, GarbagePlan, GarbageReport, GarbageThing, RegionGarbage};
-use crate::cli::connection::{Client, FILE_SCAN_TIMEOUT};
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
 use crate::cli::passes::ensure_all_responded;
+use crate::client::{Client, FILE_SCAN_TIMEOUT, Failure};
 use crate::model::topology::RegionName;
 
 const GC_PLAN_PATH: &str = "/api/v1/garbage";

@@ -7,7 +7,7 @@ use secrecy::{ExposeSecret, SecretString};
 use serde_json::Value;
 
 use crate::cli::connection::RemoteRegistryArgs;
-use crate::cli::output::{Failure, error_chain};
+use crate::client::{Failure, error_chain};
 use crate::transfer::translate::harbor_plan::{HarborSnapshot, Project};
 use crate::util::http_client::{self, SystemRoots};
 

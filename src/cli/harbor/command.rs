@@ -13,13 +13,14 @@ use serde_json::json;
 use crate::api::types::{
     Accounts, Changed, GrantOf, Groups, Made, NewAccount, NewGroup, Policies, PolicyChange,
 };
-use crate::cli::connection::{Client, RemoteRegistryArgs, normalize_server_url};
+use crate::cli::connection::{RemoteRegistryArgs, normalize_server_url};
 use crate::cli::harbor::client::HarborClient;
 use crate::cli::harbor::replicate::ReplicateArgs;
 use crate::cli::harbor::replication;
 use crate::cli::harbor::secrets;
-use crate::cli::output::{Failure, Format, Progress};
+use crate::cli::output::Format;
 use crate::cli::{input, output};
+use crate::client::{Client, Failure, Progress};
 use crate::transfer::translate::harbor_plan::{Change, Step, steps};
 use crate::util::clock::wall_ms;
 

@@ -8,12 +8,13 @@ use std::collections::BTreeSet;
 use jiff::Timestamp;
 use serde_json::Value;
 
-use crate::cli::connection::{Client, RemoteRegistryArgs, normalize_server_url};
+use crate::cli::connection::{RemoteRegistryArgs, normalize_server_url};
 use crate::cli::harbor::client::HarborClient;
 use crate::cli::harbor::replication;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
 use crate::cli::transfer::{Job, Report, render};
+use crate::client::{Client, Failure};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:\n  \

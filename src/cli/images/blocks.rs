@@ -5,8 +5,8 @@ use std::collections::BTreeSet;
 use reqwest::Method;
 
 use crate::api::types::{BlockChange, BlockPreview, Blocks, NewBlock};
-use crate::cli::connection::Client;
-use crate::cli::output::{self, Columns, Failure, Format};
+use crate::cli::output::{self, Columns, Format};
+use crate::client::{Client, Failure};
 use crate::model::access::Pattern;
 use crate::transfer::reference::TypedName;
 

@@ -5,9 +5,9 @@ use std::time::Duration;
 use reqwest::Method;
 
 use crate::api::types::{CopiedImage, CopyImage};
-use crate::cli::connection::Client;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::{Client, Failure};
 use crate::model::oci::ImageName;
 
 /// Exceeds the time after which the server reports that a copy is not finished yet.

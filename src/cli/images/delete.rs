@@ -7,10 +7,10 @@ use reqwest::{Method, StatusCode};
 use serde_json::Value;
 
 use crate::api::types::{DeleteReport, DeleteRequest, NOTHING_DELETED, WithUsers};
-use crate::cli::connection::Client;
 use crate::cli::images::risk::{current_impact, render_awaited, render_images};
 use crate::cli::output;
-use crate::cli::output::{Failure, Format, error_chain};
+use crate::cli::output::Format;
+use crate::client::{Client, Failure, error_chain};
 use crate::model::oci::RepositoryName;
 
 /// Allows for a server that holds a delete during a leader election.

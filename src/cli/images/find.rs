@@ -3,9 +3,9 @@
 //! The command prints nothing until it has every page, so a failure never leaves a partial result.
 
 use crate::api::types::{FoundImage, SearchResults, VulnerabilityStatus, WithUsers};
-use crate::cli::connection::Client;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::{Client, Failure};
 use crate::model::oci::Digest;
 
 #[derive(Debug, clap::Args)]

@@ -5,7 +5,6 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::api::types::{Extent, Images, TagOrder, Where, WithUsers};
-use crate::cli::connection::Client;
 use crate::cli::images::copy::CopyArgs;
 use crate::cli::images::delete::DeleteArgs;
 use crate::cli::images::replicas::{
@@ -16,7 +15,8 @@ use crate::cli::images::tags::{
 };
 use crate::cli::images::{blocks, copy, delete, find, pulls, scan_results};
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::{Client, Failure};
 use crate::model::oci::{ImageName, RepositoryName};
 use crate::model::topology::RegionName;
 

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use crate::api::types::Pulls;
-use crate::cli::connection::Client;
 use crate::cli::images::blocks::parse_image;
 use crate::cli::images::tags::short_digest;
-use crate::cli::output::{self, Columns, Failure, Format};
+use crate::cli::output::{self, Columns, Format};
+use crate::client::{Client, Failure};
 
 #[derive(Debug, clap::Args)]
 pub struct PullsArgs {

@@ -11,9 +11,9 @@ use reqwest::Method;
 use tokio::time::Instant;
 
 use crate::api::types::{Extent, Pin, Pinned, Where, WhereRegion};
-use crate::cli::connection::Client;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format, Progress};
+use crate::cli::output::Format;
+use crate::client::{Client, Failure, Progress};
 use crate::model::oci::ImageName;
 use crate::model::topology::RegionName;
 

@@ -4,14 +4,14 @@
 //! responding region has lost contact with the leader.
 
 use crate::api::types::{Repositories, RepositoryShown, UntaggedManifests};
-use crate::cli::connection::Client;
 use crate::cli::images::delete;
 use crate::cli::images::delete::DeleteArgs;
 use crate::cli::images::tags::{
     REQUEST_TIMEOUT, format_size, page_after, repository_tags, short_digest,
 };
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::{Client, Failure};
 use crate::model::oci::RepositoryName;
 
 #[derive(Debug, clap::Subcommand)]

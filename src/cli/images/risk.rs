@@ -6,12 +6,12 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::api::types::{AwaitedImages, Blocked, Impact, LOSS_REMEDY, RegionRisk, Risk, UnmetPush};
-use crate::cli::connection::Client;
 use crate::cli::images::tags::REQUEST_TIMEOUT;
 use crate::cli::kubernetes::coverage::UpstreamRisk;
 use crate::cli::kubernetes::in_use;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::{Client, Failure};
 use crate::model::consumer::Reach;
 use crate::model::topology::RegionName;
 use crate::model::validation::check_name;

@@ -4,10 +4,10 @@
 //! its `objection` is the reason why policies deny a pull or warn about it.
 
 use crate::api::types::{ImageScan, ImageVerdict, ImageVerdicts, PullDecision};
-use crate::cli::connection::Client;
 use crate::cli::images::tags::short_digest;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::{Client, Failure};
 use crate::model::oci::ImageName;
 
 pub async fn show(client: &Client, image: &ImageName, format: Format) -> Result<(), Failure> {

@@ -6,9 +6,8 @@
 use std::time::Duration;
 
 use crate::api::types::{Images, RepositoryShown};
-use crate::cli::connection::Client;
 use crate::cli::output;
-use crate::cli::output::Failure;
+use crate::client::{Client, Failure};
 use crate::model::oci::RepositoryName;
 
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);

@@ -14,7 +14,8 @@ use crate::cli::connection::Connection;
 use crate::cli::kubernetes::setup::{self, PROVIDER_API};
 use crate::cli::kubernetes::{install, pull_secrets};
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::Failure;
 
 const MAX_REQUEST_BYTES: u64 = 1 << 20;
 const MAX_CACHE_SECONDS: u64 = 300;

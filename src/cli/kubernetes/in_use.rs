@@ -12,11 +12,12 @@ use crate::agent::listing_file;
 use crate::api::types::{
     MAX_REPORT_REFERENCES, NewReport, Report, ReportChange, Reports, RunningReport,
 };
-use crate::cli::connection::{Client, Connection, Credential, normalize_server_url};
+use crate::cli::connection::{Connection, normalize_server_url};
 use crate::cli::kubernetes::node_setup::NodeArgs;
 use crate::cli::kubernetes::{coverage, paths};
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
 use crate::cli::{input, output};
+use crate::client::{Client, Credential, Failure};
 use crate::model::node_survey::Files;
 use crate::model::running::MAX_RUNNING_IMAGES;
 use crate::model::topology::RegionName;

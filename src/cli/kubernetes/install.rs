@@ -19,8 +19,8 @@ use crate::agent::observation::Observation;
 use crate::cli::connection::Connection;
 use crate::cli::kubernetes::node_token::NodeToken;
 use crate::cli::kubernetes::setup::PROVIDER_NAME;
-use crate::cli::output::Failure;
 use crate::cli::{input, output};
+use crate::client::Failure;
 use crate::util::input_file;
 
 const RESTORE_INTERVAL: Duration = Duration::from_secs(60);

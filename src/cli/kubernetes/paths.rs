@@ -5,10 +5,9 @@ use reqwest::Method;
 
 use crate::agent::paths::{STEP_TIMEOUT, probe};
 use crate::api::types::{PathReport, Report};
-use crate::cli::connection::{Client, Credential};
 use crate::cli::kubernetes::node_setup::NodeFacts;
 use crate::cli::output;
-use crate::cli::output::Failure;
+use crate::client::{Client, Credential, Failure};
 use crate::model::consumer::ProbePlan;
 use crate::model::units::approximate_duration;
 use crate::util::terminal::escape_line;

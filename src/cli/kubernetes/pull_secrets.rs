@@ -12,8 +12,8 @@ use crate::agent::api_server::ApiServer;
 use crate::agent::host::Host;
 use crate::agent::listing::PULL_SECRET;
 use crate::auth::{CI_USERNAME, unverified_claims};
-use crate::cli::connection::{Client, Credential};
-use crate::cli::output::{self, Failure};
+use crate::cli::output::{self};
+use crate::client::{Client, Credential, Failure};
 use crate::model::validation::check_name;
 
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);

@@ -6,7 +6,8 @@ use serde_json::json;
 
 use crate::agent::host::Host;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format, quoted};
+use crate::cli::output::{Format, quoted};
+use crate::client::Failure;
 use crate::model::access::AccountName;
 use crate::model::oci::RepositoryName;
 use crate::model::validation::check_report_name;

@@ -9,9 +9,9 @@ use std::time::Duration;
 use reqwest::Method;
 
 use crate::api::types::{Restore, Restored, TagHistory, TagMove};
-use crate::cli::connection::Client;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::{Client, Failure};
 use crate::model::oci::{Digest, ImageName};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);

@@ -5,10 +5,10 @@ use std::time::Duration;
 use reqwest::Method;
 
 use crate::api::types::{Hold, Holds, NewHold};
-use crate::cli::connection::Client;
 use crate::cli::images::image::retry_while_fetching;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::{Client, Failure};
 use crate::model::oci::ImageName;
 use crate::model::timestamp;
 

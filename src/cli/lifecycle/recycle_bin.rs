@@ -8,10 +8,10 @@ use reqwest::Method;
 use serde::de::IgnoredAny;
 
 use crate::api::types::{Bin, BinnedManifest, Emptied, WithUsers};
-use crate::cli::connection::Client;
 use crate::cli::images::delete::warn_if_in_use;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::{Client, Failure};
 use crate::model::access::Pattern;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);

@@ -15,9 +15,9 @@ use crate::api::types::{
     Expire, ExpireImages, ExpireTag, Expired, PolicyAt, RetentionOf, RetentionPlan, RetentionTag,
     UntaggedImage,
 };
-use crate::cli::connection::Client;
-use crate::cli::output::{Failure, Format, Progress};
+use crate::cli::output::Format;
 use crate::cli::{input, output};
+use crate::client::{Client, Failure, Progress};
 use crate::transfer::translate::{render as render_translation, rules as translate};
 
 /// Allows for a plan that evaluates every tag under the prefix.

@@ -1,9 +1,9 @@
 //! `roadstead usage`: shows storage and quota usage by repository prefix.
 
 use crate::api::types::{PrefixUsage, Usage};
-use crate::cli::connection::Client;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::{Client, Failure};
 use crate::model::policy::Prefix;
 
 #[derive(Debug, clap::Args)]

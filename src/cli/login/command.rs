@@ -4,13 +4,12 @@
 use std::io::IsTerminal;
 
 use crate::api::types::{Grant, WhoAmI};
-use crate::cli::connection::{
-    Client, Connection, Credential, DefaultCluster, docker_config, prompt_password,
-};
+use crate::cli::connection::{Connection, DefaultCluster, docker_config, prompt_password};
 use crate::cli::login::credentials::{store_credentials, who_am_i};
 use crate::cli::login::{device_flow, remember};
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
 use crate::cli::{input, output};
+use crate::client::{Client, Credential, Failure};
 
 #[derive(Debug, clap::Args)]
 #[command(after_help = "Examples:

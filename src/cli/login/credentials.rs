@@ -6,8 +6,9 @@ use std::time::Duration;
 use secrecy::SecretString;
 
 use crate::api::types::WhoAmI;
-use crate::cli::connection::{Client, docker_config};
-use crate::cli::output::{Failure, Format};
+use crate::cli::connection::docker_config;
+use crate::cli::output::Format;
+use crate::client::{Client, Failure};
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 

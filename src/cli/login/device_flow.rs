@@ -10,10 +10,11 @@ use secrecy::SecretString;
 use tokio::time::Instant;
 
 use crate::api::types::{DeviceAnswer, DeviceCode, DeviceRequest, DeviceState};
-use crate::cli::connection::{Client, Connection, Credential};
+use crate::cli::connection::Connection;
 use crate::cli::login::credentials::{store_credentials, who_am_i};
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::{Client, Credential, Failure};
 
 /// Added to the polling interval on `slow_down` (RFC 8628, section 3.5) and after an error.
 const POLL_INTERVAL_INCREMENT: Duration = Duration::from_secs(5);

@@ -2,9 +2,10 @@
 
 use crate::api::types::RegistryAddresses;
 use crate::cli::connection::{
-    Client, Connection, DefaultCluster, docker_config, is_loopback, normalize_server_url,
+    Connection, DefaultCluster, docker_config, is_loopback, normalize_server_url,
 };
-use crate::cli::output::{self, Failure, Format};
+use crate::cli::output::{self, Format};
+use crate::client::{Client, Failure};
 
 /// Remembers the cluster at `servers` if the user `has_chosen` so, or agrees on a terminal. Updates
 /// the addresses if it already is the default.

@@ -3,12 +3,12 @@
 //! A command that only reads gets the normalized name. A change keeps its literal name, unless the user
 //! accepts a correction on a terminal, because scripts may depend on that name.
 
-use crate::cli::connection::Client;
 use crate::cli::names::command_line::{CommandLine, NameArgument};
 use crate::cli::names::coverage::Coverage;
 use crate::cli::names::shape::Shape;
 use crate::cli::names::table::Role;
-use crate::cli::output::{self, Failure, Format};
+use crate::cli::output::{self, Format};
+use crate::client::{Client, Failure};
 use crate::model::access::Pattern;
 
 /// A command that is ready to run, and what to print after it.

@@ -3,9 +3,9 @@
 use std::time::Duration;
 
 use crate::api::types::NameLookup;
-use crate::cli::connection::Client;
 use crate::cli::names::shape::Shape;
-use crate::cli::output::{Failure, quoted};
+use crate::cli::output::quoted;
+use crate::client::{Client, Failure};
 use crate::model::access::Pattern;
 use crate::transfer::reference::TypedName;
 

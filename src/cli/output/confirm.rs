@@ -3,8 +3,8 @@
 use std::io::IsTerminal;
 
 use crate::cli::input;
-use crate::cli::output::failure::Failure;
 use crate::cli::output::print::print;
+use crate::client::Failure;
 
 /// Asks `question` about `cluster`, and returns whether the user agreed.
 ///

@@ -9,7 +9,7 @@ use std::process::ExitCode;
 use comfy_table::{Table, presets};
 use serde::Serialize;
 
-use crate::cli::output::failure::Failure;
+use crate::client::Failure;
 use crate::util::terminal::{escape_json, escape_line, escape_text};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]

@@ -15,11 +15,11 @@ use reqwest::Method;
 use crate::api::types::{
     Cancelled, JoinInvitation, JoinTokenRequest, NO_JOIN_TOKENS, PolicyChange, Regions,
 };
-use crate::cli::connection::Client;
 use crate::cli::images::risk::{current_impact, render_images};
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
 use crate::cli::region::tolerance::render_tolerance;
 use crate::cli::{input, output};
+use crate::client::{Client, Failure};
 use crate::model::topology::{RegionName, Role};
 use crate::node::config::peer_address;
 

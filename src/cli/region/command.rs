@@ -9,11 +9,11 @@ use std::time::Duration;
 use reqwest::Method;
 
 use crate::api::types::{PrefixReclaimed, RegionChanged, RoleRequest};
-use crate::cli::connection::Client;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
 use crate::cli::region::tolerance::show_change;
 use crate::cli::region::{add, list, location, move_blobs, prefer, remove, replace};
+use crate::client::{Client, Failure};
 use crate::model::topology::{NodeId, RegionName, Role};
 
 #[derive(Debug, clap::Subcommand)]

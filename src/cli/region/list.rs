@@ -7,10 +7,10 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use crate::api::types::{Drain, Node, RegionMember, Regions, State, StoreOperation, StoreState};
-use crate::cli::connection::Client;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
 use crate::cli::region::move_blobs;
 use crate::cli::{output, status};
+use crate::client::{Client, Failure};
 use crate::model::topology::RegionName;
 use crate::model::topology::Role;
 use crate::util::clock::wall_ms;

@@ -3,8 +3,8 @@
 use reqwest::Method;
 
 use crate::api::types::{PlaceRequest, Placed};
-use crate::cli::connection::Client;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::{Client, Failure};
 use crate::model::topology::RegionName;
 
 #[derive(Debug, clap::Args)]

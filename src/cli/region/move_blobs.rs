@@ -13,10 +13,10 @@ use reqwest::Method;
 use tokio::time::Instant;
 
 use crate::api::types::{MovingBlobs, Region, RegionMember, State, StoreRequest};
-use crate::cli::connection::Client;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format, Progress};
+use crate::cli::output::Format;
 use crate::cli::stopped_loops::warn_of_stopped_loops;
+use crate::client::{Client, Failure, Progress};
 use crate::model::topology::RegionName;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

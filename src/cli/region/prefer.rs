@@ -3,8 +3,8 @@
 use reqwest::Method;
 
 use crate::api::types::{PreferLeader, PreferredLeader};
-use crate::cli::connection::Client;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::{Client, Failure};
 use crate::model::topology::RegionName;
 
 const PATH: &str = "/api/v1/preferred-leader";

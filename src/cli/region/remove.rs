@@ -14,11 +14,11 @@ use reqwest::Method;
 use tokio::time::Instant;
 
 use crate::api::types::{Drain, DrainRequest, RegionChanged, Regions, Removal, Risk, State};
-use crate::cli::connection::{Client, retry_transient};
 use crate::cli::output;
-use crate::cli::output::{Failure, Format, Progress};
+use crate::cli::output::Format;
 use crate::cli::region::tolerance::render_tolerance;
 use crate::cli::stopped_loops::warn_of_stopped_loops;
+use crate::client::{Client, Failure, Progress, retry_transient};
 use crate::model::topology::RegionName;
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);

@@ -5,10 +5,10 @@ use reqwest::Method;
 use serde::Serialize;
 
 use crate::api::types::{JoinInvitation, JoinTokenRequest, Replacement};
-use crate::cli::connection::Client;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
 use crate::cli::region::{add, remove};
+use crate::client::{Client, Failure};
 use crate::model::topology::{RegionName, Role};
 
 #[derive(Debug, clap::Args)]

@@ -4,7 +4,8 @@
 //! those that store blobs.
 
 use crate::api::types::{RegionChanged, Tolerance};
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
+use crate::client::Failure;
 
 /// Prints `headline`, the change in failure tolerance, and the next step for the user.
 pub fn show_change(

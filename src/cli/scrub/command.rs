@@ -12,12 +12,12 @@ use std::time::Duration;
 use reqwest::Method;
 
 use crate::api::types::{Region, RegionScrub, ScrubReport, Status};
-use crate::cli::connection::Client;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
 use crate::cli::passes::{Pass, Stage, ensure_all_responded};
 use crate::cli::scrub::table::render;
 use crate::cli::stopped_loops::warn_of_stopped_loops;
 use crate::cli::{input, output, passes};
+use crate::client::{Client, Failure};
 use crate::model::topology::RegionName;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);

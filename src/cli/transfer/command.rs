@@ -3,9 +3,10 @@
 use std::sync::Arc;
 
 use crate::cli::connection::Connection;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
 use crate::cli::transfer::finish::Finish;
 use crate::cli::transfer::import::ImportArgs;
+use crate::client::Failure;
 use crate::transfer::Counts;
 
 #[derive(Debug, clap::Args)]

@@ -6,10 +6,10 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use crate::cli::connection::Client;
-use crate::cli::output::{Failure, Format, Progress};
+use crate::cli::output::Format;
 use crate::cli::transfer::location::{Location, is_archive, parse_location};
 use crate::cli::transfer::options::TransferOptions;
+use crate::client::{Client, Failure, Progress};
 use crate::transfer::{Counts, Source, Target, Transfer, pack};
 use crate::util::tasks::blocking;
 

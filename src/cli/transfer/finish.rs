@@ -18,11 +18,11 @@ use std::sync::Arc;
 use reqwest::Method;
 
 use crate::api::types::{UpstreamRemoved, Upstreams};
-use crate::cli::connection::Client;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
 use crate::cli::transfer::import::ImportArgs;
 use crate::cli::transfer::location::Location;
 use crate::cli::transfer::report::{Report, render, transfer_failure};
+use crate::client::{Client, Failure};
 use crate::model::oci::Digest;
 use crate::net::remote::Login;
 use crate::transfer::{Counts, Source, Target, Transfer};

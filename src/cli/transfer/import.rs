@@ -8,11 +8,10 @@ use std::path::Path;
 use std::sync::Arc;
 use std::time::Duration;
 
-use crate::cli::connection::Client;
 use crate::cli::output;
-use crate::cli::output::{Failure, Progress};
 use crate::cli::transfer::location::{Location, is_sync_list, parse_source, registry};
 use crate::cli::transfer::options::TransferOptions;
+use crate::client::{Client, Failure, Progress};
 use crate::net::remote::{Login, Remote};
 use crate::transfer::{
     Counts, ImagePath, ImageSelector, NameFilter, Source, SyncPass, Target, Transfer,

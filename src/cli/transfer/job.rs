@@ -5,13 +5,12 @@ use std::sync::Arc;
 
 use clap::Parser;
 
-use crate::cli::connection::Client;
-use crate::cli::output::Failure;
 use crate::cli::transfer::export::Export;
 use crate::cli::transfer::import::ImportArgs;
 use crate::cli::transfer::options::TransferOptions;
 use crate::cli::transfer::report::Report;
 use crate::cli::transfer::schedule::Schedule;
+use crate::client::{Client, Failure};
 use crate::transfer::Counts;
 
 #[derive(Parser)]

@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use crate::blobs;
 use crate::blobs::Address;
 use crate::cli::connection::normalize_server_url;
-use crate::cli::output::Failure;
+use crate::client::Failure;
 use crate::model::upstream::parse_address;
 use crate::node::config::local_path;
 use crate::transfer::full_image_name;

@@ -9,13 +9,14 @@ use std::time::Duration;
 
 use jiff::Timestamp;
 
-use crate::cli::connection::{Client, RemoteRegistryArgs, docker_config};
-use crate::cli::output::{Failure, Format, Progress};
+use crate::cli::connection::{RemoteRegistryArgs, docker_config};
+use crate::cli::output::Format;
 use crate::cli::transfer::location::parse_repository_list;
 use crate::cli::transfer::report::{Report, render, transfer_failure, update_progress};
 use crate::cli::transfer::schedule::Schedule;
 use crate::cli::transfer::status::StatusReporter;
 use crate::cli::{input, output};
+use crate::client::{Client, Failure, Progress};
 use crate::net::remote::{Login, Remote};
 use crate::transfer::parse_exclusions;
 use crate::transfer::{

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::atomic::{AtomicU64, Ordering};
 
 use crate::cli::output;
-use crate::cli::output::{Failure, Progress};
+use crate::client::{Failure, Progress};
 use crate::net::remote::RemoteError;
 use crate::transfer::{Counts, Difference, TransferError};
 use crate::util::terminal::escape_line;

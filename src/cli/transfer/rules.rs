@@ -10,12 +10,13 @@ use crate::api::types::{
     Changed, ReplicationDirection, ReplicationRule, ReplicationRuleRequest, ReplicationRules,
 };
 use crate::cli::accounts::path_segment;
-use crate::cli::connection::{Client, RemoteRegistryArgs};
-use crate::cli::output::{Failure, Format};
+use crate::cli::connection::RemoteRegistryArgs;
+use crate::cli::output::Format;
 use crate::cli::transfer::location::parse_repository_list;
 use crate::cli::transfer::options::parse_flatten;
 use crate::cli::transfer::status::{now_ms, rule_state};
 use crate::cli::{input, output};
+use crate::client::{Client, Failure};
 use crate::model::units;
 use crate::util::terminal::escape_line;
 

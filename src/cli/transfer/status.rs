@@ -7,10 +7,10 @@ use reqwest::Method;
 use tokio_util::sync::CancellationToken;
 
 use crate::api::types::{NewTransfer, Transfer, TransferReport, Transfers};
-use crate::cli::connection::Client;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
 use crate::cli::transfer::schedule::Schedule;
+use crate::client::{Client, Failure};
 use crate::transfer::{Counts, FIRST_REPORT_DELAY, REPORT_INTERVAL};
 use crate::util::terminal::escape_line;
 

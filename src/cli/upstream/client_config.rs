@@ -10,10 +10,9 @@ use reqwest::Method;
 
 use crate::agent::hosts_file::HostsFile;
 use crate::api::types::Upstream;
-use crate::cli::connection::Client;
 use crate::cli::connection::docker_config::host;
 use crate::cli::output;
-use crate::cli::output::Failure;
+use crate::client::{Client, Failure};
 
 const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 

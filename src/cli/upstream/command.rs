@@ -12,11 +12,12 @@ use secrecy::ExposeSecret;
 use crate::api::types::{
     Upstream, UpstreamPin, UpstreamRemoved, UpstreamRequest, UpstreamTest, Upstreams,
 };
-use crate::cli::connection::{Client, RemoteRegistryArgs};
+use crate::cli::connection::RemoteRegistryArgs;
 use crate::cli::output;
-use crate::cli::output::{Failure, Format};
+use crate::cli::output::Format;
 use crate::cli::upstream::client_config::MirrorClient;
 use crate::cli::upstream::table::{render, render_added, render_test};
+use crate::client::{Client, Failure};
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {

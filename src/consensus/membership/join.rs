@@ -24,9 +24,9 @@ use crate::model::proto::state::v1 as pb_state;
 use crate::model::proto::state::v1::Blank;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::{Node, NodeId, Role};
+use crate::state::keyring::MISSING_KEY_REMEDY;
 use crate::state::machine::members::node_info::NodeInfo;
 use crate::util::budget::Budget;
-use crate::util::keyring::MISSING_KEY_REMEDY;
 
 /// How long the leader waits for a learner to catch up before the learner must retry the join.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(45);

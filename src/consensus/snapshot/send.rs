@@ -19,12 +19,12 @@ use tokio::time::Instant;
 
 use crate::consensus::snapshot::file;
 use crate::consensus::snapshot::file::SnapshotFile;
+use crate::flow::rate_limit::RateLimit;
 use crate::model::proto::peer::v1 as pb;
 use crate::model::proto::peer::v1::snapshot_piece::Piece;
 use crate::model::topology::NodeId;
 use crate::net::peers::{PeerError, Peers};
 use crate::util::locks::Locked;
-use crate::util::rate_limit::RateLimit;
 use crate::util::telemetry::Metrics;
 
 const CHUNK_BYTES: usize = 256 << 10;

@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 
+use crate::consensus::findings::Scan;
 use crate::health::collect::gather::observe;
 use crate::health::collect::metrics::Exporter;
 use crate::health::collect::peer_reports::PeerReports;
@@ -16,7 +17,6 @@ use crate::health::collect::{address_checks, lifetimes};
 use crate::health::inputs::StatusInputs;
 use crate::health::verdict::Verdict;
 use crate::model::conditions::codes;
-use crate::util::findings::Scan;
 use crate::util::loops::Loop;
 use crate::util::tasks::blocking;
 

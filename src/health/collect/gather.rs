@@ -6,6 +6,7 @@ use std::time::Duration;
 use futures_util::future::OptionFuture;
 
 use crate::consensus::RaftStatus;
+use crate::consensus::findings::Scan;
 use crate::health::collect::peer_reports::PeerReports;
 use crate::health::collect::sources::Sources;
 use crate::health::drills::DrillHistory;
@@ -18,7 +19,6 @@ use crate::jobs::replication::monitored_transfers;
 use crate::model::topology::NodeId;
 use crate::state::query::NodeInfo;
 use crate::util::disk_io::may_block;
-use crate::util::findings::Scan;
 
 /// How far each status advances the search for lost blobs.
 const LOST_BLOB_PAGES: usize = 20;

@@ -3,11 +3,11 @@
 use std::io;
 
 use crate::auth::login_history::Urgency;
+use crate::consensus::findings::Scan;
 use crate::health::collect::sources::Sources;
 use crate::model::access::AccountName;
 use crate::model::conditions::{Code, Condition, abridged, codes};
 use crate::model::space::ADVICE;
-use crate::util::findings::Scan;
 
 /// The number of accounts whose rejected logins get a condition of their own.
 const MAX_REJECTED_ACCOUNTS: usize = 6;

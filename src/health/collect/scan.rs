@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::consensus::findings::Scan;
 use crate::health::collect::expiries::Expiries;
 use crate::health::collect::sources::Sources;
-use crate::util::findings::Scan;
 use crate::util::tasks::join_error;
 
 /// How long a request reuses a scan of the same state. Logins and time change the result too.

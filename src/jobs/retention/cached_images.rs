@@ -11,6 +11,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::audit::{Audit, Event, Outcome};
 use crate::cluster::scheduler::{Failures, Job, JobError, Jobs, LONG_RUN_TIME};
 use crate::consensus::Metadata;
 use crate::jobs::retention::protection_delay::ProtectionDelay;
@@ -21,7 +22,6 @@ use crate::model::units::approximate_duration;
 use crate::model::upstream::Upstream;
 use crate::state::query::CachedImage;
 use crate::state::{Scope, View};
-use crate::util::audit::{Audit, Event, Outcome};
 use crate::util::tasks::Tasks;
 
 /// The limit per upstream and run, so that evictions do not crowd pushes out of the Raft log.

@@ -11,6 +11,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::audit::{Audit, Event, Outcome};
 use crate::cluster::scheduler::{Failures, Job, JobError, Jobs, LONG_RUN_TIME, MAX_RETRY_DELAY};
 use crate::consensus;
 use crate::consensus::{Metadata, WriteError};
@@ -25,7 +26,6 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::state::View;
 use crate::state::machine::MAX_EXPIRED_PER_ENTRY;
-use crate::util::audit::{Audit, Event, Outcome};
 use crate::util::backoff::Backoff;
 use crate::util::budget::Budget;
 use crate::util::tasks::Tasks;

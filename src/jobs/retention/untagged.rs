@@ -8,6 +8,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::audit::{Audit, Event, Outcome};
 use crate::cluster::scheduler::{Failures, Job, JobError, Jobs, LONG_RUN_TIME, submit};
 use crate::consensus::Metadata;
 use crate::jobs::retention::delay::RuleDelay;
@@ -20,7 +21,6 @@ use crate::model::proto::state::v1::command::Body;
 use crate::state::View;
 use crate::state::machine::MAX_UNTAGGED_PER_ENTRY;
 use crate::state::query::Untagged;
-use crate::util::audit::{Audit, Event, Outcome};
 use crate::util::clock::milliseconds;
 use crate::util::tasks::Tasks;
 use crate::util::worklist::Worklist;

@@ -12,7 +12,7 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::TcpStream;
 use tokio_rustls::server::TlsStream;
 
-use crate::util::transfer_budget::Pace;
+use crate::flow::transfer_budget::Pace;
 
 /// The limit of unsent data in the kernel, and separately in rustls.
 const SMALL_BYTES: u32 = 16 << 10;

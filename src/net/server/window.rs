@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::util::transfer_budget::{Reservation, TRANSFERS};
+use crate::flow::transfer_budget::{Reservation, TRANSFERS};
 
 /// The window of a nearby client, and of a connection whose distance is unknown.
 const DEFAULT_WINDOW_BYTES: u64 = 1 << 20;

@@ -35,10 +35,10 @@ use crate::node::backup::store::Store;
 use crate::node::backup::{data_dir, images, inventory, snapshot};
 use crate::node::directory::link_blob_dir;
 use crate::state::COMMAND_VERSION;
+use crate::state::keyring::Keyring;
 use crate::state::machine::secrets::LOST_CA;
 use crate::state::query::Precautions;
 use crate::util::clock::wall_ms;
-use crate::util::keyring::Keyring;
 use crate::util::telemetry::Metrics;
 
 const MAX_CONCURRENT_BLOBS: usize = 4;

@@ -7,6 +7,7 @@
 use std::io;
 use std::net::IpAddr;
 
+use crate::audit::{Event, Outcome};
 use crate::model::access::{Principal, Rights, Who};
 use crate::model::oci::Digest;
 use crate::model::oci::Kind;
@@ -19,7 +20,6 @@ use crate::registry::repository::handle::Repository;
 use crate::state::View;
 use crate::state::query::StoredManifest;
 use crate::state::query::accounts::password_id;
-use crate::util::audit::{Event, Outcome};
 
 /// The most manifests and blobs that are read to find the platforms of an image.
 const MAX_IMAGE_PARTS: usize = 100_000;

@@ -17,6 +17,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
+use crate::audit::{Audit, Event, Outcome};
 use crate::blobs::{BlobStore, SHARD_COUNT};
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::proto::peer::v1 as peer;
@@ -29,7 +30,6 @@ use crate::registry::local::blobs::LocalBlobs;
 use crate::registry::local::node::LocalNode;
 use crate::registry::pull::fetcher::BlobFetcher;
 use crate::registry::push::replicator::Replicator;
-use crate::util::audit::{Audit, Event, Outcome};
 use crate::util::worklist::Worklist;
 
 pub(in crate::registry) const LOOP_NAME: &str = "garbage-collection";

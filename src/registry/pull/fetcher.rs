@@ -17,6 +17,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::blobs::{DigestLocks, Progress, RangeSet, UploadReader};
+use crate::flow::rate_limit::RateLimit;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::proto::peer::v1 as peer;
 use crate::model::topology::NodeId;
@@ -33,7 +34,6 @@ use crate::registry::upstream::claims::Claims;
 use crate::registry::upstream::origin::Origin;
 use crate::util::budget::Budget;
 use crate::util::locks::Locked;
-use crate::util::rate_limit::RateLimit;
 use crate::util::telemetry::FetchResult;
 use crate::util::volume::Stalled;
 

@@ -20,6 +20,7 @@ use bytes::{Bytes, BytesMut};
 use futures_util::{StreamExt, stream};
 
 use crate::blobs::ByteStream;
+use crate::flow::transfer_budget::{Reservation, SMALL_BYTES, TRANSFERS};
 use crate::model::oci::{Digest, Hasher};
 use crate::model::topology::NodeId;
 use crate::registry::error::Error;
@@ -30,7 +31,6 @@ use crate::registry::pull::fetcher::{
 use crate::registry::types::Source;
 use crate::registry::upstream::origin::Origin;
 use crate::util::budget::Budget;
-use crate::util::transfer_budget::{Reservation, SMALL_BYTES, TRANSFERS};
 
 /// The buffers of a connection whose reader may be slower than its sender.
 const STREAM_BYTES: u64 = 1 << 20;

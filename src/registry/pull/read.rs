@@ -16,6 +16,7 @@ use std::sync::Arc;
 use futures_util::{FutureExt, StreamExt, stream};
 
 use crate::blobs::{ByteStream, Progress};
+use crate::flow::transfer_budget::Pace;
 use crate::model::oci::Digest;
 use crate::registry::error::Error;
 use crate::registry::pull::fetch::{LocalCopy, Purpose, Scope};
@@ -25,7 +26,6 @@ use crate::registry::pull::fetcher::{
 use crate::registry::types::Source;
 use crate::registry::upstream::origin::{Origin, upstream_error};
 use crate::util::budget::Budget;
-use crate::util::transfer_budget::Pace;
 use crate::util::volume::{Stalled, is_unusable};
 
 /// The largest range that is read from an upstream ahead of the fetch.

@@ -18,13 +18,13 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::blobs::{BlobStore, Failure, SHARD_COUNT, Verification, VerificationResult};
+use crate::flow::rate_limit::RateLimit;
 use crate::model::oci::Digest;
 use crate::registry::error::Error;
 use crate::registry::local::replicas::HeldCursor;
 use crate::registry::scrub::progress::{PassStart, due_time_ms};
 use crate::registry::scrub::scrubber::Scrubber;
 use crate::util::clock::wall_ms;
-use crate::util::rate_limit::RateLimit;
 
 /// The longest time between two checks of whether a pass is due.
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(60);

@@ -11,6 +11,7 @@ use crate::blobs::BlobStore;
 use crate::consensus::membership::identity;
 use crate::consensus::{Metadata, Parts, Profile};
 use crate::db::kv::Kv;
+use crate::flow::rate_limit::RateLimit;
 use crate::model::oci::{Algorithm, Digest, RepositoryName};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
@@ -28,7 +29,6 @@ use crate::registry::uploads::table::Sessions;
 use crate::registry::upstream::claims::Claims;
 use crate::util::budget::Budget;
 use crate::util::clock::Clock;
-use crate::util::rate_limit::RateLimit;
 use crate::util::tasks::Tasks;
 use crate::util::telemetry::Metrics;
 

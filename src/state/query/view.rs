@@ -12,10 +12,10 @@ use crate::db::kv::tree::Tree;
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::RegionName;
+use crate::state::keyring::Keyring;
 use crate::state::keys;
 use crate::state::machine::applied::state_hash;
 use crate::state::machine::version;
-use crate::util::keyring::Keyring;
 
 /// A read-only handle to the replicated state. Each read sees the latest applied entry.
 #[derive(Clone)]

@@ -16,10 +16,10 @@ use crate::api::admin::call::{
     Access, Api, ApiError, ApiResult, Caller, QueryParams, Route, parse_query,
 };
 use crate::api::types::AuditLog;
+use crate::audit::{Event, Outcome};
 use crate::auth::audit_query::AuditQuery;
 use crate::auth::audit_scope::AuditScope;
 use crate::model::topology::NodeId;
-use crate::util::audit::{Event, Outcome};
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(10);
 const ACCESS: Access = Access::Custom(

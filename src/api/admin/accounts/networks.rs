@@ -9,12 +9,12 @@ use crate::api::admin::accounts::records::invalid;
 use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, QueryParams, Route};
 use crate::api::admin::configuration::parse_networks;
 use crate::api::types::{AccountNetworks, Changed, WithEffects};
+use crate::audit::Outcome;
 use crate::model::access::networks::Networks;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::state::View;
 use crate::state::query::access::extent::Extent;
-use crate::util::audit::Outcome;
 
 const ACTION: &str = "account-limit";
 const ACCESS: Access = Access::Custom(

@@ -18,9 +18,9 @@ use crate::api::admin::call::{
 use crate::api::types::{
     DeviceAnswer, DeviceCode, DeviceRequest, DeviceState, SignInChoice, SignInChoices,
 };
+use crate::audit::{Event, Outcome};
 use crate::auth::{CallbackParams, DevicePoll, SIGN_IN_SECONDS, Session, SignInError};
 use crate::model::access::Principal;
-use crate::util::audit::{Event, Outcome};
 
 const DEVICE_PATH: &str = "/api/v1/sign-in/{provider}/device";
 const TOKEN_PATH: &str = "/api/v1/sign-in/{provider}/token";

@@ -17,6 +17,7 @@ use futures_util::FutureExt;
 use crate::api::admin::call::api::Api;
 use crate::api::admin::call::cookie::{CONSOLE_HEADER, session_token};
 use crate::api::admin::call::error::{ApiError, login_unavailable, node_stalled, unavailable};
+use crate::audit::{Event, Outcome};
 use crate::auth::{Credentials, Denied, Sender};
 use crate::consensus::WriteError;
 use crate::model::access::networks::Networks;
@@ -28,7 +29,6 @@ use crate::state::View;
 use crate::state::machine::access::authority::changes_access;
 use crate::state::machine::version::sets_networks;
 use crate::state::query::accounts::Account;
-use crate::util::audit::{Event, Outcome};
 use crate::util::budget::Budget;
 use crate::util::locks::Locked;
 

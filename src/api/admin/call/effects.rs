@@ -12,10 +12,10 @@ use crate::api::admin::call::caller::Caller;
 use crate::api::admin::call::error::ApiError;
 use crate::api::admin::call::image::require_pull;
 use crate::api::types::AllowedActions;
+use crate::audit::Outcome;
 use crate::model::access::{Effect, Pattern, Rights};
 use crate::model::oci::RepositoryName;
 use crate::state::View;
-use crate::util::audit::Outcome;
 
 /// Fails unless the caller may pull from `repository` and cause every one of `effects` there.
 /// A refusal is recorded in the audit log as `action` on `target`.

@@ -15,10 +15,10 @@ use axum::http::StatusCode;
 use crate::api::admin::call::api::Api;
 use crate::api::admin::call::caller::Caller;
 use crate::api::admin::call::error::{ApiError, login_unavailable};
+use crate::audit::Outcome;
 use crate::model::access::Rights;
 use crate::model::oci::{Digest, ImageName, Reference, RepositoryName};
 use crate::state::View;
-use crate::util::audit::Outcome;
 use crate::util::budget::Budget;
 use crate::util::clock::milliseconds;
 

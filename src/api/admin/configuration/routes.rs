@@ -13,8 +13,8 @@ use crate::api::types::{
     ConfigurationRequest,
 };
 use crate::api::types::{ConfigurationAction, MAX_CONFIGURATION_BYTES};
+use crate::audit::Outcome;
 use crate::model::proto::state::v1::command::Body as Command;
-use crate::util::audit::Outcome;
 use crate::util::budget::Budget;
 
 const CONFIGURATION_PATH: &str = "/api/v1/configuration";

@@ -12,11 +12,11 @@ use crate::api::admin::call::{
     parse_image_or_repository, require_pull, unavailable,
 };
 use crate::api::types::{CopiedImage, CopyImage, STILL_FETCHING};
+use crate::audit::Outcome;
 use crate::jobs::retention::plan::due_tags;
 use crate::model::access::{Action, Pattern};
 use crate::model::oci::{ImageName, Reference, RepositoryName, Tag};
 use crate::registry::{CopyRequest, Error};
-use crate::util::audit::Outcome;
 
 const ACTION: &str = "image-copy";
 /// How long one request works on a copy. It exceeds the budget of a push, so that a push that

@@ -13,11 +13,11 @@ use crate::api::admin::call::{
     parse_image_or_repository,
 };
 use crate::api::types::{DeleteReport, DeleteRequest, ImageUsers, NOTHING_DELETED, WithUsers};
+use crate::audit::Outcome;
 use crate::model::access::Effect;
 use crate::model::oci::{Algorithm, Digest, Reference, Tag};
 use crate::model::proto::state::v1 as pb;
 use crate::state::{DeletionPlan, Scope, View};
-use crate::util::audit::Outcome;
 use crate::util::budget::Budget;
 
 const MAX_REMAINING_TAGS: usize = 20;

@@ -9,10 +9,10 @@ use crate::api::admin::call::{
 };
 use crate::api::admin::images::complete::ensure_complete;
 use crate::api::types::{Hold, Holds, NewHold};
+use crate::audit::Outcome;
 use crate::model::access::Pattern;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
-use crate::util::audit::Outcome;
 use crate::util::budget::Budget;
 
 const HOLD_PATH: &str = "/api/v1/holds/{*image}";

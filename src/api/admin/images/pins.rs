@@ -17,12 +17,12 @@ use crate::api::admin::call::{
 };
 use crate::api::admin::images::complete::ensure_complete;
 use crate::api::types::{Pin, Pinned, PinnedRegion};
+use crate::audit::Outcome;
 use crate::model::access::Effect;
 use crate::model::oci::{Digest, ImageName};
 use crate::model::proto::peer::v1 as peer;
 use crate::model::topology::{NodeId, RegionName};
 use crate::state::query::NodeInfo;
-use crate::util::audit::Outcome;
 
 pub fn routes() -> Vec<Route> {
     vec![

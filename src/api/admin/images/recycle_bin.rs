@@ -15,13 +15,13 @@ use crate::api::admin::call::{
     invalid_image, parse_optional, parse_query,
 };
 use crate::api::types::{Bin, BinnedManifest, Emptied, ImageUsers, WithUsers};
+use crate::audit::Outcome;
 use crate::jobs::retention::days;
 use crate::jobs::retention::recycle_bin::{prune_history, purge_entries};
 use crate::model::access::Rights;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::state::View;
 use crate::state::query::Binned;
-use crate::util::audit::Outcome;
 
 pub fn routes() -> Vec<Route> {
     vec![

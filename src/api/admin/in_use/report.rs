@@ -14,6 +14,7 @@ use crate::api::admin::call::{
 use crate::api::admin::in_use::node_login;
 use crate::api::admin::in_use::paths;
 use crate::api::types::{MAX_REPORT_REFERENCES, NewReport, PathReport, ReportChange};
+use crate::audit::Outcome;
 use crate::jobs::retention::references::{Resolved, Resolver};
 use crate::model::access::{Pattern, Rights};
 use crate::model::consumer::{MAX_ADDRESSES, MAX_TEXT_CHARS, PathProbe, PathRecord};
@@ -24,7 +25,6 @@ use crate::model::topology::RegionName;
 use crate::model::validation::check_report_name;
 use crate::model::wire::Wire;
 use crate::state::query::deletion::reports::StoredReport;
-use crate::util::audit::Outcome;
 use crate::util::budget::Budget;
 
 const PATH: &str = "/api/v1/in-use/{name}";

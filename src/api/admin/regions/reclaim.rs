@@ -13,11 +13,11 @@ use crate::api::admin::call::{
 };
 use crate::api::admin::regions::node::member_node;
 use crate::api::types::PrefixReclaimed;
+use crate::audit::Outcome;
 use crate::health::StatusInputs;
 use crate::model::conditions::codes;
 use crate::model::proto::peer::v1::ReclaimBucketRequest;
 use crate::net::peers::PeerError;
-use crate::util::audit::Outcome;
 
 const ACTION: &str = "region-reclaim-blobs";
 

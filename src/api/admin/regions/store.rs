@@ -8,9 +8,9 @@ use axum::extract::{Path, Query, State};
 use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Route, unavailable};
 use crate::api::admin::regions::node::member_node;
 use crate::api::types::{Force, StoreRequest};
+use crate::audit::Outcome;
 use crate::model::proto::peer::v1::MoveBlobsRequest;
 use crate::net::peers::PeerError;
-use crate::util::audit::Outcome;
 
 const STORE_PATH: &str = "/api/v1/regions/{name}/store";
 

@@ -9,9 +9,9 @@ use serde_json::Value;
 
 use crate::agent::api_server::ApiServer;
 use crate::api::types::StatusReport;
-use crate::cli::connection::{Client, Connection};
+use crate::cli::connection::Connection;
 use crate::cli::kubernetes::rollout_hook::rule::{Cluster, Release, Workload};
-use crate::cli::output::Failure;
+use crate::client::{Client, Failure};
 use crate::model::rollout::{Endpoint, NodeReport};
 use crate::model::timestamp;
 use crate::util::http_client;

@@ -4,7 +4,7 @@
 //! that checks the configuration, and needs no access to the Kubernetes API.
 
 use crate::cli::kubernetes::rollout_hook::facts;
-use crate::cli::output::Failure;
+use crate::client::Failure;
 
 /// The environment variable that names the region's headless Service. The chart sets it if
 /// `restarts.takeTurns` is `auto`, and the new values take no turns.

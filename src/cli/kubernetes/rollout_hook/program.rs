@@ -9,10 +9,11 @@ use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
 use crate::api::types::{Maintenance, MaintenanceRequest};
-use crate::cli::connection::{Client, Connection};
+use crate::cli::connection::Connection;
 use crate::cli::kubernetes::rollout_hook::facts::{self, MAINTENANCE, reason};
 use crate::cli::kubernetes::rollout_hook::rule::{self, Cluster, History, Release, TurnSeconds};
-use crate::cli::output::{self, Failure};
+use crate::cli::output::{self};
+use crate::client::{Client, Failure};
 use crate::model::rollout::{Endpoint, NodeReport, turn_revision};
 use crate::util::clock::wall_ms;
 use crate::util::terminal::escape_line;

@@ -3,9 +3,9 @@
 use pb::command::Body;
 
 use crate::state::View;
+use crate::state::keyring::Keyring;
 use crate::state::machine::secrets::has_plain_text;
 use crate::state::machine::tests::replica::*;
-use crate::util::keyring::Keyring;
 
 fn view(replica: &Replica, seeds: &[u8]) -> View {
     View::with_keyring(replica.tree.clone(), Keyring::of(seeds))

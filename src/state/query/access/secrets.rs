@@ -5,10 +5,10 @@ use std::io;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::secret::{HasSecrets, Secret};
+use crate::state::keyring::KeyError;
 use crate::state::keys;
 use crate::state::machine::secrets;
 use crate::state::query::view::View;
-use crate::util::keyring::KeyError;
 
 impl View {
     /// Returns whether responses that an earlier release stored have yet to be cleaned.

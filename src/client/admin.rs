@@ -1,4 +1,4 @@
-//! The CLI's HTTP client for the admin API.
+//! The HTTP client for the admin API.
 //!
 //! Tries the `--server` addresses in order until one responds. A connection failure, a timeout, or
 //! a 503 for a request that certainly had no effect moves on to the next server. Any other response
@@ -19,8 +19,9 @@ use serde_json::Value;
 use tokio::time::Instant;
 
 use crate::api::types::{ErrorBody, NODE_STALLED, STILL_FETCHING};
-use crate::cli::connection::credential::Credential;
-use crate::cli::output::{Failure, error_chain, with_elapsed_time};
+use crate::client::credential::Credential;
+use crate::client::failure::{Failure, error_chain};
+use crate::client::progress::with_elapsed_time;
 use crate::net::remote::Remote;
 use crate::util::locks::Locked;
 use crate::util::proxy;
@@ -104,11 +105,11 @@ impl Client {
         }
     }
 
-    pub(super) fn sharing(self, responder: Arc<Mutex<String>>) -> Client {
+    pub(crate) fn sharing(self, responder: Arc<Mutex<String>>) -> Client {
         Client { responder, ..self }
     }
 
-    pub(super) fn named(self, cluster: String) -> Client {
+    pub(crate) fn named(self, cluster: String) -> Client {
         Client { cluster, ..self }
     }
 

@@ -19,11 +19,11 @@ use jiff::Timestamp;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::audit::reverse_lines;
+use crate::audit::rotated_log::RotatedLog;
 use crate::model::access::Principal;
 use crate::util::disk_io::WriterThread;
 use crate::util::log_writer::{self, Share};
-use crate::util::reverse_lines;
-use crate::util::rotated_log::RotatedLog;
 use crate::util::terminal::escape_json;
 
 const FILE: &str = "audit.log";

@@ -1,4 +1,4 @@
-//! The error type of all commands.
+//! The error type of the commands and the agent.
 
 use std::error::Error;
 use std::path::Path;

@@ -16,8 +16,8 @@ use futures_util::{TryStreamExt, stream};
 use tokio::sync::{OwnedSemaphorePermit, Semaphore, oneshot};
 use tokio::time::{Instant, timeout};
 
+use crate::flow::push_pacing;
 use crate::util::per_client::PerKey;
-use crate::util::push_pacing;
 
 /// The chunk size of a transfer without large buffers, which is one checksum block. A response of
 /// at most this size is not metered.
