@@ -6,6 +6,7 @@ pub(crate) mod admin;
 pub(crate) mod console;
 pub(crate) mod cross_site;
 pub mod distribution;
+pub(crate) mod endpoints;
 pub(crate) mod migration;
 pub(crate) mod ops;
 pub mod peer;

@@ -13,7 +13,6 @@ use bytes::Bytes;
 use futures_util::future::BoxFuture;
 use reqwest::{Method, RequestBuilder, Response, StatusCode};
 use secrecy::ExposeSecret;
-use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -22,6 +21,7 @@ use crate::api::types::{ErrorBody, NODE_STALLED, STILL_FETCHING};
 use crate::client::credential::Credential;
 use crate::client::failure::{Failure, error_chain};
 use crate::client::progress::with_elapsed_time;
+use crate::model::endpoint::{Download, Endpoint};
 use crate::net::remote::Remote;
 use crate::util::locks::Locked;
 use crate::util::proxy;
@@ -205,17 +205,17 @@ impl Client {
         }
     }
 
-    /// Starts a GET request to one server, leaving the caller to stream the body.
+    /// Starts a download from one server, leaving the caller to stream the body.
     ///
     /// Returns `None` if the server is unreachable or sends no headers within `header_timeout`.
     /// Fails on an error status.
-    pub(crate) async fn get_stream(
+    pub(crate) async fn download<E: Endpoint<Response = Download>>(
         &self,
         server: &str,
-        path: &str,
+        request: E,
         header_timeout: Duration,
     ) -> Result<Option<Response>, Failure> {
-        let request = self.request(Method::GET, &format!("{server}{path}"));
+        let request = self.request(E::METHOD, &format!("{server}{}", request.target()));
         match tokio::time::timeout(header_timeout, request.send()).await {
             Ok(Ok(response)) if response.status().is_success() => Ok(Some(response)),
             Ok(Ok(response)) => {
@@ -227,74 +227,60 @@ impl Client {
         }
     }
 
-    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
-        self.call(Method::GET, path).await
-    }
-
-    /// Like [`Self::get`], but retries transient errors. For commands that wait.
-    pub async fn poll<T: DeserializeOwned>(
+    /// Sends `request` and decodes its response.
+    pub async fn send<E: Endpoint<Response: DeserializeOwned>>(
         &self,
-        path: &str,
-        deadline: Instant,
-    ) -> Result<T, Failure> {
-        retry_transient(deadline, || self.get(path)).await
+        request: E,
+    ) -> Result<E::Response, Failure> {
+        self.send_with_failover(&request).await?.parse()
     }
 
-    /// Like [`Self::get`], but returns `None` on 404.
-    pub async fn find<T: DeserializeOwned>(&self, path: &str) -> Result<Option<T>, Failure> {
-        let response = self.send_with_failover(Method::GET, path, None).await?;
+    /// Like [`Self::send`], but retries transient errors. For commands that wait.
+    pub async fn poll<E: Endpoint<Response: DeserializeOwned>>(
+        &self,
+        request: E,
+        deadline: Instant,
+    ) -> Result<E::Response, Failure> {
+        let attempt = || async { self.send_with_failover(&request).await?.parse() };
+        retry_transient(deadline, attempt).await
+    }
+
+    /// Like [`Self::send`], but returns `None` on 404.
+    pub async fn find<E: Endpoint<Response: DeserializeOwned>>(
+        &self,
+        request: E,
+    ) -> Result<Option<E::Response>, Failure> {
+        let response = self.send_with_failover(&request).await?;
         match response.status {
             StatusCode::NOT_FOUND => Ok(None),
             _ => response.parse().map(Some),
         }
     }
 
-    /// Sends a request without a body and decodes the JSON response.
-    pub async fn call<T: DeserializeOwned>(
-        &self,
-        method: Method,
-        path: &str,
-    ) -> Result<T, Failure> {
-        self.send_with_failover(method, path, None).await?.parse()
-    }
-
-    /// Sends a request with a JSON body and decodes the JSON response.
-    pub async fn send<T: DeserializeOwned>(
-        &self,
-        method: Method,
-        path: &str,
-        body: &impl Serialize,
-    ) -> Result<T, Failure> {
-        let body = serde_json::to_value(body)
-            .map_err(|error| Failure::failed("encode the request", &error))?;
-        let response = self.send_with_failover(method, path, Some(&body)).await?;
-        response.parse()
-    }
-
     /// Sends the request to each server in turn and returns the first final response, or else the
     /// first 503. A write goes to the next server only if the previous one cannot have executed it.
-    fn send_with_failover<'a>(
-        &'a self,
-        method: Method,
-        path: &'a str,
-        body: Option<&'a Value>,
-    ) -> BoxFuture<'a, Result<BufferedResponse, Failure>> {
+    fn send_with_failover<E: Endpoint>(
+        &self,
+        request: &E,
+    ) -> BoxFuture<'_, Result<BufferedResponse, Failure>> {
+        let body = request.body().map(serde_json::to_value).transpose();
         // Boxed, so that reqwest's future is not part of every command's.
-        Box::pin(self.try_servers(method, path, body))
+        Box::pin(self.try_servers(E::METHOD, request.target(), body))
     }
 
     async fn try_servers(
         &self,
         method: Method,
-        path: &str,
-        body: Option<&Value>,
+        path: String,
+        body: serde_json::Result<Option<Value>>,
     ) -> Result<BufferedResponse, Failure> {
+        let body = body.map_err(|error| Failure::failed("encode the request", &error))?;
         let (mut errors, mut unavailable) = (Vec::new(), None);
         for server in self.responsive_first() {
             let mut request = self
                 .request(method.clone(), &format!("{server}{path}"))
                 .timeout(self.timeout);
-            if let Some(body) = body {
+            if let Some(body) = &body {
                 request = request.json(body);
             }
             let pending = request.send();

@@ -8,6 +8,7 @@ pub(crate) mod addresses;
 pub(crate) mod conditions;
 pub(crate) mod consumer;
 pub(crate) mod drill_checks;
+pub mod endpoint;
 pub(crate) mod expiry;
 pub(crate) mod exposure;
 pub(crate) mod fault;

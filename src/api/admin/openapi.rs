@@ -22,7 +22,7 @@ pub fn document(routes: &[Route]) -> Value {
     for route in routes {
         let operation = route.operation(&mut generator);
         let path = paths.entry(openapi_path(route.path)).or_insert(json!({}));
-        path[route.method] = operation;
+        path[route.method.as_str().to_lowercase()] = operation;
     }
     let error = generator.subschema_for::<ErrorBody>();
     let error = json!({"application/json": {"schema": error}});

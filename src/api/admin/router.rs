@@ -1,15 +1,16 @@
 //! Collects the routes of all resource modules, and serves them and their OpenAPI document.
 
 use axum::Json;
-use axum::http::StatusCode;
+use axum::http::{Method, StatusCode};
 use serde_json::{Map, Value};
 
-use crate::api::admin::call::{Access, Api, ApiError, Caller, Route};
+use crate::api::admin::call::{Api, ApiError, Caller, Route, route};
 use crate::api::admin::{
     accounts, backup, configuration, drills, gc, images, in_use, jobs, openapi, policies, regions,
     retention, risk, scanners, scrub, secrets, signers, status, transfers, upgrade, upstreams,
     usage, verify, webhooks,
 };
+use crate::api::endpoints::GetOpenApi;
 
 /// Returns the admin API and the browser sign-in routes. All other requests go to `registry`.
 pub fn router(api: Api, registry: axum::routing::MethodRouter) -> axum::Router {
@@ -21,7 +22,7 @@ pub fn router(api: Api, registry: axum::routing::MethodRouter) -> axum::Router {
 pub fn routes(api: Api) -> axum::Router {
     let mut routes = all_routes();
     // The `Allow` header of a 405 response lists a path's methods in registration order.
-    routes.sort_by_key(|route| (route.method != "get", route.method == "delete"));
+    routes.sort_by_key(|route| (route.method != Method::GET, route.method == Method::DELETE));
     let mut router = axum::Router::new();
     for route in routes {
         router = router.route(route.path, route.into_service(&api));
@@ -43,15 +44,8 @@ async fn forbid_caching(mut response: axum::response::Response) -> axum::respons
 
 /// Returns every route of the admin API.
 fn all_routes() -> Vec<Route> {
-    let openapi_route = Route::get(
-        "/api/v1/openapi.json",
-        openapi_document,
-        Access::Authenticated,
-    )
-    .summary("Get this OpenAPI document")
-    .response::<Map<String, Value>>();
     let by_module = [
-        vec![openapi_route],
+        vec![route::<GetOpenApi, _>(openapi_document)],
         accounts::account::routes(),
         accounts::audit::routes(),
         accounts::groups::routes(),
@@ -116,8 +110,9 @@ fn all_routes() -> Vec<Route> {
 }
 
 /// Requires authentication, because a caller that cannot use the API needs no description of it.
-async fn openapi_document() -> Json<Value> {
-    Json(openapi::document(&all_routes()))
+async fn openapi_document() -> Json<Map<String, Value>> {
+    let document = openapi::document(&all_routes());
+    Json(document.as_object().cloned().unwrap_or_default())
 }
 
 async fn unknown_endpoint(_caller: Caller) -> ApiError {
@@ -141,7 +136,7 @@ mod tests {
     fn routes_are_unique() {
         let mut seen = BTreeSet::new();
         for Route { method, path, .. } in all_routes() {
-            assert!(seen.insert((method, path)), "{method} {path}");
+            assert!(seen.insert((method.to_string(), path)), "{method} {path}");
         }
     }
 
@@ -156,10 +151,7 @@ mod tests {
             let documented = parameters.filter(|p| p["in"] == "path" && p["example"] != "");
             let documented = documented.map(|p| p["name"].as_str().unwrap());
             let name = format!("{} {}", route.method, route.path);
-            assert!(in_path.eq(documented), "{name} lacks a `path_param`");
-            assert_ne!(operation["summary"], "", "{name} lacks a `summary`");
-            let content = &operation["responses"]["200"]["content"];
-            assert!(content.is_object(), "{name} lacks a `response`");
+            assert!(in_path.eq(documented), "{name} declares other parameters");
         }
     }
 

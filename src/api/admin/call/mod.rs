@@ -2,17 +2,20 @@
 //! and node lookup, and route declaration. Resource modules depend on this one, not on each other.
 
 mod absent;
+mod access;
 mod api;
 mod body;
 mod caller;
 mod cookie;
 mod effects;
 mod error;
+mod handler;
 mod image;
 mod in_use;
 mod nodes;
 mod query;
 mod route;
+mod schema;
 
 pub use api::*;
 pub use body::*;
@@ -20,6 +23,7 @@ pub use caller::*;
 pub use cookie::*;
 pub(crate) use effects::{allowed_actions, authorize};
 pub use error::*;
+pub(crate) use handler::Input;
 pub use image::{parse_image_or_repository, *};
 pub(crate) use in_use::unpullable_in_use;
 pub use nodes::*;

@@ -1,0 +1,1 @@
+//! The endpoints for accounts, groups, sessions, identity providers and the audit log.

@@ -1,0 +1,1 @@
+//! The endpoints for `apply`, policies, signers and secrets.

@@ -1,0 +1,1 @@
+//! The endpoints for repositories, tags and images.

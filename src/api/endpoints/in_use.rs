@@ -1,0 +1,1 @@
+//! The endpoints for the reports of Kubernetes clusters.

@@ -1,0 +1,1 @@
+//! The endpoints for upstreams, webhooks and scanners.

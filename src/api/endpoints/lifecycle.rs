@@ -1,0 +1,1 @@
+//! The endpoints for deletions, the recycle bin, holds, retention and usage.

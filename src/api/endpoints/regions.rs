@@ -1,0 +1,1 @@
+//! The endpoints for regions and their nodes.

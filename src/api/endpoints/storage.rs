@@ -1,0 +1,1 @@
+//! The endpoints for garbage collection, scrubbing and verification.
