@@ -14,7 +14,7 @@
 #[path = "../harness/mod.rs"]
 mod harness;
 #[allow(dead_code, reason = "the external tests use the rest")]
-#[path = "../external/distance/wan.rs"]
+#[path = "../external/regions/distance/wan.rs"]
 mod wan;
 
 mod baselines;

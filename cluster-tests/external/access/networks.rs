@@ -7,13 +7,13 @@ use reqwest::Method;
 use reqwest::header::HeaderMap;
 use serde_json::json;
 
-use crate::balancers::{Balancer, TRUSTED};
 use crate::harness::admin::{
     call, expect_ok, fetch_bearer_token, push_small_image, put_policy, status_with_bearer,
 };
 use crate::harness::client::Client;
 use crate::harness::cluster::Cluster;
 use crate::harness::wait::eventually;
+use crate::proxies::balancers::{Balancer, TRUSTED};
 
 const INSIDE: &str = "127.0.1.7";
 const OUTSIDE: &str = "127.0.2.7";

@@ -3,6 +3,7 @@
 //!
 //! `just long clients` publishes the results in the table of `docs/reference/clients.md`.
 
+mod credentials;
 mod other;
 mod special;
 mod table;

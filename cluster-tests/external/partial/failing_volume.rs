@@ -5,7 +5,6 @@ use std::time::Duration;
 use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::balancers::{Balancer, TRUSTED};
 use crate::harness::admin::put_policy;
 use crate::harness::client::{Client, Image, random_bytes};
 use crate::harness::cluster::Cluster;
@@ -14,6 +13,7 @@ use crate::harness::disks::Disk;
 use crate::harness::flaky::Flaky;
 use crate::harness::object_stores::TestObjectStore;
 use crate::harness::wait::eventually;
+use crate::proxies::balancers::{Balancer, TRUSTED};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_PUSH_OUTAGE: Duration = Duration::from_secs(30);

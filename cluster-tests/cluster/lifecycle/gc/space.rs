@@ -1,4 +1,4 @@
-//! Tests `gc run --now`, and the limits on unfinished pushes. `external/disk_pressure.rs` fills real volumes.
+//! Tests `gc run --now`, and the limits on unfinished pushes. `external/disks/disk_pressure.rs` fills real volumes.
 
 use futures_util::stream;
 use reqwest::{Body, Method};

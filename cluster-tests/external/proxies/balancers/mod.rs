@@ -40,7 +40,7 @@ pub struct Balancer {
 
 /// Returns the manual's configuration in `language`, with the addresses of the cluster's regions.
 fn documented(language: &str, cluster: &Cluster) -> String {
-    let page = include_str!("../../../docs/install/load-balancing.md");
+    let page = include_str!("../../../../docs/install/load-balancing.md");
     let (_, after) = page.split_once(&format!("```{language}\n")).unwrap();
     let config = after.split_once("```").unwrap().0.to_owned();
     (0..3).fold(config, |config, i| {

@@ -20,7 +20,7 @@ use crate::harness::cluster::ADMIN_PASSWORD;
 use crate::harness::is_long_run;
 use crate::harness::rounds;
 use crate::harness::wait::eventually;
-use crate::joining::machines::Machines;
+use crate::regions::joining::machines::Machines;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The number of pushes that each region must acknowledge before and after a disruption.

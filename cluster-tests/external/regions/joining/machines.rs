@@ -13,10 +13,10 @@ use std::time::Duration;
 use rustix::process::{Pid, Signal, kill_process};
 use serde_json::Value;
 
-use crate::distance::wan::Wan;
 use crate::harness::cluster::{ADMIN_PASSWORD, ROADSTEAD, node_binary};
 use crate::harness::images::run_checked;
 use crate::harness::wait::{assert_running, eventually};
+use crate::regions::distance::wan::Wan;
 
 /// The variables that let nodes run without TLS for clients, and without a secrets key.
 pub const ALLOW_PLAIN_HTTP: &str = "ROADSTEAD_REGISTRY__ALLOW_PLAIN_HTTP";

@@ -24,7 +24,7 @@ impl Trivy {
         let cache = tempfile::tempdir().unwrap();
         let source = concat!(
             env!("CARGO_MANIFEST_DIR"),
-            "/cluster-tests/external/trivy/database"
+            "/cluster-tests/external/admission/trivy/database"
         );
         run_checked(
             Command::new("go")

@@ -16,7 +16,7 @@ use crate::harness::object_stores::TestObjectStore;
 use crate::harness::ports::free_port;
 use crate::harness::short_drill;
 use crate::harness::wait::eventually;
-use crate::joining::machines::Machines;
+use crate::regions::joining::machines::Machines;
 
 /// Starts a region on machine `i` with the chart's configuration, changing only its paths.
 async fn install(machines: &mut Machines, i: usize, role: &str) {

@@ -16,7 +16,7 @@ use serde_json::Value;
 use crate::harness::daemons::{Daemon, make_certificate};
 use crate::harness::images::{busybox, run_checked, same_image};
 use crate::harness::wait::eventually;
-use crate::joining::machines::{ALLOW_PLAIN_HTTP, ALLOW_UNENCRYPTED, Machines};
+use crate::regions::joining::machines::{ALLOW_PLAIN_HTTP, ALLOW_UNENCRYPTED, Machines};
 
 const GUIDE: &str = "docs/install/production-cluster.md";
 const MACHINES: usize = 3;
@@ -55,7 +55,7 @@ fn for_machine(i: usize, script: &str) -> String {
 
 /// Returns the guide's configuration file for machine `i`.
 pub fn configuration(i: usize) -> String {
-    let guide = include_str!("../../docs/install/production-cluster.md");
+    let guide = include_str!("../../../docs/install/production-cluster.md");
     for_machine(
         i,
         guide

@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::balancers::Balancer;
 use crate::harness::client::{Client, Image, random_bytes, sha256};
 use crate::harness::cluster::Cluster;
 use crate::harness::layouts::Layout;
 use crate::harness::tools::{command_with_timeout, try_run};
 use crate::harness::wait::eventually;
+use crate::proxies::balancers::Balancer;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const REPOSITORY: &str = "routed/app";

@@ -5,13 +5,13 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
-use crate::guide_steps::{Step, line_matches, machine, steps, without_values};
 use crate::harness::client::{Client, Image};
 use crate::harness::cluster::ADMIN_PASSWORD;
 use crate::harness::images::{run, run_checked};
 use crate::harness::wait::eventually;
-use crate::joining::machines::{ALLOW_UNENCRYPTED, Machines};
-use crate::production::configuration;
+use crate::manual::guide_steps::{Step, line_matches, machine, steps, without_values};
+use crate::manual::production::configuration;
+use crate::regions::joining::machines::{ALLOW_UNENCRYPTED, Machines};
 
 const MACHINES: usize = 4;
 const TIMEOUT: Duration = Duration::from_secs(60);

@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::StreamExt;
 use reqwest::Method;
 
-use crate::full_disk::{Filler, GIB, free_bytes};
+use crate::disks::full_disk::{Filler, GIB, free_bytes};
 use crate::harness::client::{Client, Image, random_bytes};
 use crate::harness::cluster::Cluster;
 use crate::harness::replicas::{

@@ -1,0 +1,4 @@
+//! Concurrent and sustained client load.
+
+mod concurrent_pushes;
+mod soak;

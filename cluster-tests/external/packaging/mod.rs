@@ -1,0 +1,5 @@
+//! The Helm chart, the container image and the release script.
+
+mod chart;
+mod image;
+mod release;
