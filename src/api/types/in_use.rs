@@ -16,8 +16,24 @@ pub(crate) const MAX_REPORT_REFERENCES: usize = 40_000;
 /// The names of the clusters that use each image, by `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
 pub(crate) type ImageUsers = BTreeMap<String, BTreeSet<String>>;
 
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct ReportsQuery {
+    /// Return only this report and its images
+    pub name: Option<String>,
+    /// The `last` value of the previous page
+    pub last: Option<String>,
+}
+
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct NewReportQuery {
+    /// `true` if the listing lacks some kinds: the report then only adds images, and becomes overdue
+    pub partial: Option<bool>,
+}
+
 /// Request body of `PUT /api/v1/in-use/NAME`.
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct NewReport {
     /// References as Kubernetes writes them, such as `registry.example.com/team/app:v1`.
@@ -125,7 +141,7 @@ pub(crate) struct Report {
 }
 
 /// Request body of `PUT /api/v1/in-use/NAME/running`.
-#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct RunningReport {
     pub images: Vec<RunningImage>,
     /// The images of workloads that have no Pod.
@@ -171,6 +187,12 @@ pub(crate) struct ReportedProblem {
     /// `missing`, `not cached`, `incomplete`, `blocked`, `unknown` or `cold`.
     pub problem: String,
     pub detail: String,
+}
+
+impl ReportedProblem {
+    /// The values of `problem` on which a client decides.
+    pub const NOT_CACHED: &str = "not cached";
+    pub const COLD: &str = "cold";
 }
 
 /// Adds the clusters that use the images of a response to that response.

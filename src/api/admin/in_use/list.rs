@@ -6,17 +6,17 @@ use std::time::Duration;
 
 use axum::Json;
 use axum::extract::State;
-use serde::Deserialize;
 use tokio::time::{Instant, timeout};
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Caller, QueryParams, Route, gather, parse_optional,
-    parse_query,
+    Api, ApiError, ApiResult, Caller, QueryParams, Route, gather, parse_optional, parse_query,
+    route,
 };
 use crate::api::admin::in_use::coverage::Gap;
 use crate::api::admin::in_use::coverage::{Assessor, summarize};
 use crate::api::admin::in_use::paths;
-use crate::api::types::{Coverage, Report, ReportedProblem, Reports};
+use crate::api::endpoints::ListReports;
+use crate::api::types::{Coverage, Report, ReportedProblem, Reports, ReportsQuery};
 use crate::model::access::Rights;
 use crate::model::oci::{Digest, ImageName, Reference};
 use crate::model::proto::state::v1 as pb;
@@ -32,24 +32,7 @@ const HINT: &str = "list the reports with `roadstead in-use list`";
 const PAGE_TIME: Duration = Duration::from_secs(5);
 
 pub fn routes() -> Vec<Route> {
-    vec![
-        Route::get("/api/v1/in-use", list, Access::Authenticated)
-            .summary(
-                "List the reports of images in use, and the reported images that are missing or \
-                 blocked",
-            )
-            .response::<Reports>()
-            .query_param("name", "Return only this report and its images")
-            .query_param("last", "The `last` value of the previous page")
-            .errors(&[404, 503]),
-    ]
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Params {
-    name: Option<String>,
-    last: Option<String>,
+    vec![route::<ListReports, _>(list)]
 }
 
 /// The kind of a problem, and its details.
@@ -67,10 +50,10 @@ struct Checked {
 async fn list(
     State(api): State<Api>,
     caller: Caller,
-    params: QueryParams<Params>,
+    query: QueryParams<ReportsQuery>,
 ) -> ApiResult<Reports> {
     caller.require_current_permissions()?;
-    let Params { name, last } = parse_query(params, HINT)?;
+    let ReportsQuery { name, last } = parse_query(query, HINT)?;
     let after: Option<ImageName> = parse_optional(last, HINT)?;
     let read = api.metadata.read(View::in_use_reports).await?;
     let mut records = read.value;
@@ -269,7 +252,7 @@ fn absence(view: &View, image: &ImageName) -> io::Result<Problem> {
     }
     Ok(match view.upstream_of(repository)? {
         Some(upstream) => (
-            "not cached",
+            ReportedProblem::NOT_CACHED,
             format!("a pull depends on {}", upstream.settings.host),
         ),
         None => (
@@ -326,7 +309,12 @@ fn cold_regions(
         String::new()
     };
     let cold = Vec::from_iter(warm).join(", ");
-    Ok((!cold.is_empty()).then(|| ("cold", format!("not replicated to {cold}{reason}"))))
+    Ok((!cold.is_empty()).then(|| {
+        (
+            ReportedProblem::COLD,
+            format!("not replicated to {cold}{reason}"),
+        )
+    }))
 }
 
 /// Evaluates the pull policies for a caller without exemptions.

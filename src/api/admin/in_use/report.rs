@@ -6,14 +6,18 @@
 use std::collections::HashSet;
 
 use axum::Json;
-use axum::extract::{Path, Request, State};
+use axum::extract::{Path, State};
+use axum::http::request::Parts;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, Route, node_statuses,
+    Api, ApiError, ApiResult, Caller, QueryParams, Route, UnreadBody, node_statuses, route,
 };
 use crate::api::admin::in_use::node_login;
 use crate::api::admin::in_use::paths;
-use crate::api::types::{MAX_REPORT_REFERENCES, NewReport, PathReport, ReportChange};
+use crate::api::endpoints::{DeleteReport, PutReport, PutReportPaths, REMOVE_REPORT_ACTION};
+use crate::api::types::{
+    MAX_REPORT_REFERENCES, NewReport, NewReportQuery, PathReport, ReportChange,
+};
 use crate::audit::Outcome;
 use crate::jobs::retention::references::{Resolved, Resolver};
 use crate::model::access::{Pattern, Rights};
@@ -27,10 +31,7 @@ use crate::model::wire::Wire;
 use crate::state::query::deletion::reports::StoredReport;
 use crate::util::budget::Budget;
 
-const PATH: &str = "/api/v1/in-use/{name}";
-pub(super) const NAME_DESCRIPTION: &str = "Name of the Kubernetes cluster";
 pub(super) const REPORT_ACTION: &str = "in-use-report";
-const REMOVE_ACTION: &str = "in-use-remove";
 pub(super) const HINT: &str = "nothing was changed; see `roadstead in-use report --help`";
 pub(super) const MAX_BODY_BYTES: usize = 16 << 20;
 const MAX_PATHS_BYTES: usize = 64 << 10;
@@ -41,36 +42,10 @@ const DEFAULT_GRACE_SECONDS: u64 = 24 * 3600;
 const MAX_EXAMPLES: usize = 5;
 
 pub fn routes() -> Vec<Route> {
-    let access = Access::Custom(
-        "Requires the report permission, or `*:admin`. Protects only images that the caller may pull.",
-    );
-    let owner_access = Access::Custom("Requires the account that owns the report, or `*:admin`.");
     vec![
-        Route::put(PATH, replace, access)
-            .summary(
-                "Report the images that a Kubernetes cluster uses, which protects them from \
-                 automatic deletion",
-            )
-            .response::<ReportChange>()
-            .path_param("name", NAME_DESCRIPTION, "prod")
-            .query_param(
-                "partial",
-                "`true` if the listing lacks some kinds: the report then only adds images, and \
-                 becomes overdue",
-            )
-            .body::<NewReport>()
-            .errors(&[409]),
-        Route::put("/api/v1/in-use/{name}/paths", replace_paths, owner_access)
-            .summary("Report through which addresses a Kubernetes cluster can pull")
-            .response::<PathReport>()
-            .path_param("name", NAME_DESCRIPTION, "prod")
-            .body::<PathReport>()
-            .errors(&[409]),
-        Route::delete(PATH, remove, Access::GlobalAdmin(REMOVE_ACTION))
-            .summary("Remove the report of a Kubernetes cluster")
-            .response::<ReportChange>()
-            .path_param("name", NAME_DESCRIPTION, "prod")
-            .errors(&[404, 409]),
+        route::<PutReport, _>(replace),
+        route::<PutReportPaths, _>(replace_paths),
+        route::<DeleteReport, _>(remove),
     ]
 }
 
@@ -145,16 +120,18 @@ async fn replace(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
-    request: Request,
+    query: QueryParams<NewReportQuery>,
+    parts: Parts,
+    body: UnreadBody<NewReport>,
 ) -> ApiResult<ReportChange> {
     let (accounts, patterns) = reporters(&api, &caller)?;
     let Some(account) = accounts.first() else {
         let message = "reporting images as in use requires the report permission";
         return Err(deny(&caller, &name, message.to_owned()));
     };
-    let (parts, body) = request.into_parts();
-    let is_partial = parts.uri.query() == Some("partial=true");
-    let Body(report) = Body::<NewReport>::read_up_to(body, MAX_BODY_BYTES).await?;
+    // Any other query, even an invalid one, stands for a complete listing.
+    let is_partial = query.is_ok_and(|query| query.partial == Some(true));
+    let report = body.read_up_to(MAX_BODY_BYTES).await?;
     validate(&report).map_err(|message| ApiError::invalid(message, HINT))?;
     let stored = load(&api, name.clone()).await?;
     let reporter = if stored.record.revision == 0 {
@@ -292,14 +269,14 @@ async fn replace_paths(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
-    request: Request,
+    parts: Parts,
+    body: UnreadBody<PathReport>,
 ) -> ApiResult<PathReport> {
     let (reporter, _) = owner_of(&api, &caller, &name).await?;
-    let (parts, body) = request.into_parts();
-    let Body(PathReport {
+    let PathReport {
         mut probes,
         nodes: mut setup,
-    }) = Body::read_up_to(body, MAX_PATHS_BYTES).await?;
+    } = body.read_up_to(MAX_PATHS_BYTES).await?;
     let is_valid = |probe: &PathProbe| {
         let mut texts = probe
             .error
@@ -422,7 +399,7 @@ async fn write(
     let action = if record.is_some() {
         REPORT_ACTION
     } else {
-        REMOVE_ACTION
+        REMOVE_REPORT_ACTION
     };
     let removed = match record {
         Some(_) => stored.images.difference(images).count(),

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use axum::Json;
-use axum::extract::{Path, Request, State};
+use axum::extract::{Path, State};
+use axum::http::request::Parts;
 
-use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Route};
-use crate::api::admin::in_use::report::{
-    HINT, MAX_BODY_BYTES, NAME_DESCRIPTION, REPORT_ACTION, owner_of,
-};
+use crate::api::admin::call::{Api, ApiError, ApiResult, Caller, Route, UnreadBody, route};
+use crate::api::admin::in_use::report::{HINT, MAX_BODY_BYTES, REPORT_ACTION, owner_of};
+use crate::api::endpoints::PutRunningImages;
 use crate::api::types::{ReportChange, RunningReport};
 use crate::model::access::Rights;
 use crate::model::consumer::MAX_ADDRESSES;
@@ -25,18 +25,7 @@ const MAX_IMAGE_BYTES: usize = 1200;
 const IMAGES_PER_ENTRY: usize = 200;
 
 pub fn routes() -> Vec<Route> {
-    let access = Access::Custom("Requires the account that owns the report, or `*:admin`.");
-    vec![
-        Route::put("/api/v1/in-use/{name}/running", replace, access)
-            .summary(
-                "Report the images that the containers of a Kubernetes cluster have run, from any \
-                 registry",
-            )
-            .response::<ReportChange>()
-            .path_param("name", NAME_DESCRIPTION, "prod")
-            .body::<RunningReport>()
-            .errors(&[409]),
-    ]
+    vec![route::<PutRunningImages, _>(replace)]
 }
 
 /// Finds the name under which this registry would serve `image`. Returns `None` for an invalid reference.
@@ -82,15 +71,15 @@ async fn replace(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
-    request: Request,
+    parts: Parts,
+    body: UnreadBody<RunningReport>,
 ) -> ApiResult<ReportChange> {
     let (reporter, patterns) = owner_of(&api, &caller, &name).await?;
-    let (parts, body) = request.into_parts();
-    let Body(RunningReport {
+    let RunningReport {
         mut images,
         mut idle,
         mut addresses,
-    }) = Body::read_up_to(body, MAX_BODY_BYTES).await?;
+    } = body.read_up_to(MAX_BODY_BYTES).await?;
     let is_too_long = |image: &RunningImage| {
         image.id().len() + image.platforms.iter().map(|it| it.len() + 1).sum::<usize>()
             > MAX_IMAGE_BYTES
