@@ -3,8 +3,7 @@
 
 use std::time::Duration;
 
-use reqwest::Method;
-
+use crate::api::endpoints::CheckConnections;
 use crate::api::types::{ConnectionCheck, ConnectionResult, TestedAddress, TestedConnection};
 use crate::cli::output;
 use crate::cli::output::Format;
@@ -15,9 +14,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
 
 pub(super) async fn run(client: Client, format: Format) -> Result<(), Failure> {
     let client = client.with_timeout(REQUEST_TIMEOUT);
-    let check: ConnectionCheck = client
-        .send(Method::POST, "/api/v1/connection-check", &())
-        .await?;
+    let check = client.send(CheckConnections {}).await?;
     format.show(&check, render)?;
     // An address that was not tested may be closed to the other regions on purpose.
     let failed_addresses = count_addresses(&check, ConnectionResult::Failed);

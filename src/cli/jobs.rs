@@ -1,12 +1,13 @@
 //! `roadstead jobs`: shows the state of the background jobs.
 
+use crate::api::endpoints::ListJobs;
 use crate::api::types::{Job, Jobs};
 use crate::cli::output;
 use crate::cli::output::Format;
 use crate::client::{Client, Failure};
 
 pub async fn run(client: Client, format: Format) -> Result<(), Failure> {
-    let jobs: Jobs = client.get("/api/v1/jobs").await?;
+    let jobs = client.send(ListJobs {}).await?;
     format.show(&jobs, render)
 }
 

@@ -3,15 +3,12 @@
 
 use std::time::Duration;
 
-use reqwest::Method;
-
-use crate::api::types::{Maintenance, MaintenanceRequest};
+use crate::api::endpoints::{EndMaintenance, GetMaintenance, StartMaintenance};
+use crate::api::types::{EndMaintenanceQuery, Maintenance, MaintenanceRequest, TurnQuery};
 use crate::cli::output;
 use crate::cli::output::Format;
 use crate::client::{Client, Failure};
 use crate::model::topology::RegionName;
-
-const PATH: &str = "/api/v1/maintenance";
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -34,18 +31,22 @@ pub enum Command {
 }
 
 pub async fn run(command: Command, client: Client, format: Format) -> Result<(), Failure> {
-    let current: Option<Maintenance> = match command {
+    let current = match command {
         Command::Start { region, lasts } => {
-            let request = MaintenanceRequest {
+            let query = TurnQuery::default();
+            let body = MaintenanceRequest {
                 region: region.to_string(),
                 seconds: Some(lasts.as_secs()),
             };
-            let started = client.send(Method::PUT, PATH, &request).await?;
+            let started = client.send(StartMaintenance { query, body }).await?;
             format.note_expiry("the maintenance", Some(lasts));
-            started
+            started.map(|started| started.value)
         }
-        Command::End => client.call(Method::DELETE, PATH).await?,
-        Command::Show => client.get(PATH).await?,
+        Command::End => {
+            let query = EndMaintenanceQuery::default();
+            client.send(EndMaintenance { query }).await?
+        }
+        Command::Show => client.send(GetMaintenance {}).await?,
     };
     format.show(&current, |current| render(current.as_ref()))
 }

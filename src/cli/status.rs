@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::api::endpoints::GetStatus;
 use crate::api::types::{
     LastDrill, ObjectStorage, Region, Repair, State, Status, StatusReport, Traffic,
 };
@@ -71,7 +72,7 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
         return connection_check::run(client, format).await;
     }
     if !args.wait_healthy {
-        let report: StatusReport = client.get("/api/v1/status").await?;
+        let report = client.send(GetStatus {}).await?;
         let status = &report.status;
         if let (true, Format::Table) = (args.round_trips, format) {
             return output::print(&render_round_trips(status));
@@ -179,7 +180,7 @@ async fn fetch_status(client: &Client, deadline: Instant) -> Result<StatusReport
         .saturating_duration_since(Instant::now())
         .max(Duration::from_secs(1));
     let client = client.clone().with_timeout(REQUEST_TIMEOUT.min(remaining));
-    client.get("/api/v1/status").await
+    client.send(GetStatus {}).await
 }
 
 /// Describes the role of a region. `remote` has the replicas that each remote learner still holds.

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use crate::api::types::StatusReport;
+use crate::api::endpoints::GetStatus;
 use crate::cli::output;
 use crate::client::Client;
 use crate::model::conditions::codes;
@@ -13,7 +13,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
 /// status is unavailable, because the command's own requests report that.
 pub(super) async fn warn_of_stopped_loops(client: &Client) {
     let client = client.clone().with_timeout(REQUEST_TIMEOUT).quiet();
-    let Ok(report) = client.get::<StatusReport>("/api/v1/status").await else {
+    let Ok(report) = client.send(GetStatus {}).await else {
         return;
     };
     let conditions = report.conditions.iter().flatten();

@@ -4,15 +4,12 @@
 //! The cluster version selects the data formats and features that all nodes use. It can be raised
 //! only when every node supports the new version.
 
-use reqwest::Method;
-
-use crate::api::types::{NodeRelease, Upgrade};
+use crate::api::endpoints::{FinalizeUpgrade, GetUpgrade};
+use crate::api::types::{FinalizeQuery, NodeRelease, Upgrade};
 use crate::cli::output;
 use crate::cli::output::Format;
 use crate::client::{Client, Failure};
 use crate::util::terminal::escape_line;
-
-const PATH: &str = "/api/v1/upgrade";
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -29,12 +26,12 @@ pub enum Command {
 }
 
 pub async fn run(command: Command, client: Client, format: Format) -> Result<(), Failure> {
-    let upgrade: Upgrade = match command {
-        Command::Show => client.get(PATH).await?,
+    let upgrade = match command {
+        Command::Show => client.send(GetUpgrade {}).await?,
         Command::Finalize { mut yes } => {
             if output::is_interactive()
                 && !yes
-                && let plan = client.get::<Upgrade>(PATH).await?
+                && let plan = client.send(GetUpgrade {}).await?
                 && let Some(version) = plan.can_raise_to
             {
                 let question = format!(
@@ -47,9 +44,8 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                 }
                 yes = !plan.changes.is_empty();
             }
-            client
-                .call(Method::POST, &format!("{PATH}?yes={yes}"))
-                .await?
+            let query = FinalizeQuery { yes };
+            client.send(FinalizeUpgrade { query }).await?
         }
     };
     format.show(&upgrade, render)

@@ -3,17 +3,14 @@
 use axum::Json;
 use axum::extract::State;
 
-use crate::api::admin::call::{Access, Api, ApiResult, Route, node_statuses};
+use crate::api::admin::call::{Api, ApiResult, Route, node_statuses, route};
+use crate::api::endpoints::ListJobs;
 use crate::api::types::Jobs;
 use crate::health::merge_jobs;
 use crate::model::topology::NodeId;
 
 pub fn routes() -> Vec<Route> {
-    vec![
-        Route::get("/api/v1/jobs", list, Access::GlobalAdmin("job-list"))
-            .summary("List background jobs with their last success and last error")
-            .response::<Jobs>(),
-    ]
+    vec![route::<ListJobs, _>(list)]
 }
 
 async fn list(State(api): State<Api>) -> ApiResult<Jobs> {

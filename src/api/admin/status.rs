@@ -3,7 +3,8 @@
 use axum::Json;
 use axum::extract::State;
 
-use crate::api::admin::call::{Access, Api, ApiResult, Caller, Route, internal_error};
+use crate::api::admin::call::{Api, ApiResult, Caller, Route, internal_error, route};
+use crate::api::endpoints::{CheckConnections, GetStatus, ProbeWrites};
 use crate::api::types::{ConnectionCheck, Probe, StatusReport};
 use crate::health;
 use crate::model::proto::state::v1 as pb;
@@ -11,19 +12,9 @@ use crate::util::budget::Budget;
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get("/api/v1/status", status, Access::Authenticated)
-            .summary("Get the cluster status")
-            .response::<StatusReport>(),
-        Route::post(
-            "/api/v1/connection-check",
-            check_connections,
-            Access::GlobalAdmin("probe"),
-        )
-        .summary("Make every node open a new connection to every other one, and to the registry addresses that it checks")
-        .response::<ConnectionCheck>(),
-        Route::post("/api/v1/probe", probe, Access::GlobalAdmin("probe"))
-            .summary("Test that the cluster accepts writes, without changing any data")
-            .response::<Probe>(),
+        route::<GetStatus, _>(status),
+        route::<CheckConnections, _>(check_connections),
+        route::<ProbeWrites, _>(probe),
     ]
 }
 

@@ -7,12 +7,12 @@ use std::io;
 
 use axum::Json;
 use axum::extract::State;
-use serde::Deserialize;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Caller, QueryParams, Route, node_statuses, parse_query,
+    Api, ApiError, ApiResult, Caller, QueryParams, Route, node_statuses, parse_query, route,
 };
-use crate::api::types::{NodeRelease, Upgrade};
+use crate::api::endpoints::{FinalizeUpgrade, GetUpgrade};
+use crate::api::types::{FinalizeQuery, NodeRelease, Upgrade};
 use crate::health;
 use crate::model::conditions::{AtFinalize, Condition, codes};
 use crate::model::proto::state::v1 as pb;
@@ -24,28 +24,9 @@ use crate::util::budget::Budget;
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get("/api/v1/upgrade", show, Access::Authenticated)
-            .summary("Get the cluster version and each node's release")
-            .response::<Upgrade>(),
-        Route::post(
-            "/api/v1/upgrade",
-            finalize,
-            Access::GlobalAdmin("upgrade-finalize"),
-        )
-        .summary("Finalize an upgrade by raising the cluster version")
-        .response::<Upgrade>()
-        .query_param(
-            "yes",
-            "`true` to accept the listed `changes`, which can stop clients or delete more",
-        )
-        .errors(&[409]),
+        route::<GetUpgrade, _>(show),
+        route::<FinalizeUpgrade, _>(finalize),
     ]
-}
-
-#[derive(Deserialize)]
-struct Confirmation {
-    #[serde(default)]
-    yes: bool,
 }
 
 async fn show(State(api): State<Api>, caller: Caller) -> ApiResult<Upgrade> {
@@ -56,7 +37,7 @@ async fn show(State(api): State<Api>, caller: Caller) -> ApiResult<Upgrade> {
 async fn finalize(
     State(api): State<Api>,
     caller: Caller,
-    query: QueryParams<Confirmation>,
+    query: QueryParams<FinalizeQuery>,
 ) -> ApiResult<Upgrade> {
     let confirmation = parse_query(query, "pass `yes=true` or `yes=false`")?;
     // A stale or empty member list could hide a node of an earlier release.

@@ -111,6 +111,50 @@ pub struct MaintenanceRequest {
     pub seconds: Option<u64>,
 }
 
+/// The parameters with which the chart's hook starts maintenance. Earlier releases ignore them.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+pub struct TurnQuery {
+    /// Start the region's turn for this revision of its Helm release
+    pub turn: Option<String>,
+    /// With `turn`, `false` leaves the region in service
+    pub drain: Option<bool>,
+}
+
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+pub struct EndMaintenanceQuery {
+    /// End the maintenance only if it has this ID
+    pub id: Option<String>,
+}
+
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct DrillQuery {
+    /// If `true`, accept that the drill stops pushes to some prefixes, or the pulls of a Kubernetes
+    /// cluster
+    #[serde(default)]
+    pub force: bool,
+}
+
+/// Selects the reports in a response. The CLI of an earlier release fails on a list with a scenario
+/// that it does not know, so reports of partial failures are sent only on request.
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+pub struct ScenariosQuery {
+    /// Set to `all` to include the reports of link and disk drills
+    pub scenarios: Option<ScenarioSelection>,
+}
+
+impl ScenariosQuery {
+    pub const ALL: ScenariosQuery = ScenariosQuery {
+        scenarios: Some(ScenarioSelection::All),
+    };
+}
+
+#[derive(PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub enum ScenarioSelection {
+    All,
+}
+
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct DrillRequest {

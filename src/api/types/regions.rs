@@ -83,9 +83,35 @@ pub struct StoreRequest {
     pub to: String,
 }
 
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct Force {
+pub struct StoreQuery {
+    /// If `true`, finish a move to disk even if blobs are missing from the bucket or corrupt
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub force: bool,
+}
+
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ReclaimQuery {
+    /// `true` to release blobs that the region has adopted
+    #[serde(default)]
+    pub delete_adopted: bool,
+}
+
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RemovalPreviewQuery {
+    /// If `true`, preview a forced removal
+    #[serde(default)]
+    pub force: bool,
+}
+
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct RemovalQuery {
+    /// If `true`, remove the region even if data stored only there is lost, it is the only relay of
+    /// a broken link, or a Kubernetes cluster reaches no other region
     #[serde(default)]
     pub force: bool,
 }

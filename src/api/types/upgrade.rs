@@ -31,3 +31,10 @@ pub struct NodeRelease {
     /// The highest cluster version that the node supports; null if the node is unreachable.
     pub reads: Option<u32>,
 }
+
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+pub struct FinalizeQuery {
+    /// `true` to accept the listed `changes`, which can stop clients or delete more
+    #[serde(default)]
+    pub yes: bool,
+}

@@ -10,12 +10,14 @@ use http::{HeaderMap, HeaderValue};
 use secrecy::ExposeSecret;
 use serde::de::DeserializeOwned;
 
-use crate::api::types::{Accounts, PlaceRequest, Placed, Probe, State, Status};
+use crate::api::endpoints::{GetStatus, ListAccounts, ProbeWrites, PutRegionLocation};
+use crate::api::types::{PlaceRequest, Probe, State, Status};
 use crate::auth::ADMIN;
 use crate::cli::dev::directory::Admin;
 use crate::cli::dev::plan::{Plan, Region};
 use crate::cli::dev::settings::MAX_VOTERS;
 use crate::client::Failure;
+use crate::model::endpoint::Endpoint;
 use crate::net::server::admin_socket::socket_path;
 use crate::util::http_client;
 
@@ -146,10 +148,9 @@ fn region_status<'s>(status: &'s Status, region: &Region) -> Option<&'s crate::a
 
 /// Polls the region's status until it satisfies `is_ready`.
 async fn wait_for(client: &reqwest::Client, region: &Region, is_ready: impl Fn(&Status) -> bool) {
-    let url = format!("{}/api/v1/status", region.url());
     loop {
-        let status = try_request::<Status>(client.get(&url).timeout(REQUEST_TIMEOUT)).await;
-        if status.is_some_and(|status| is_ready(&status)) {
+        let report = try_request(client, region, GetStatus {}, REQUEST_TIMEOUT).await;
+        if report.is_some_and(|report| is_ready(&report.status)) {
             return;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -158,9 +159,8 @@ async fn wait_for(client: &reqwest::Client, region: &Region, is_ready: impl Fn(&
 
 /// Waits until the initial admin account exists in the region.
 async fn wait_for_admin(client: &reqwest::Client, region: &Region) {
-    let url = format!("{}/api/v1/accounts", region.url());
     loop {
-        let response = try_request::<Accounts>(client.get(&url).timeout(REQUEST_TIMEOUT)).await;
+        let response = try_request(client, region, ListAccounts {}, REQUEST_TIMEOUT).await;
         let accounts = response.map(|list| list.accounts).unwrap_or_default();
         if accounts.iter().any(|it| it.name == ADMIN) {
             return;
@@ -171,9 +171,8 @@ async fn wait_for_admin(client: &reqwest::Client, region: &Region) {
 
 /// Commits a test write, retrying until it succeeds.
 async fn probe(client: &reqwest::Client, region: &Region) -> Probe {
-    let url = format!("{}/api/v1/probe", region.url());
     loop {
-        if let Some(probe) = try_request(client.post(&url).timeout(PROBE_TIMEOUT)).await {
+        if let Some(probe) = try_request(client, region, ProbeWrites {}, PROBE_TIMEOUT).await {
             return probe;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -184,25 +183,34 @@ async fn probe(client: &reqwest::Client, region: &Region) -> Probe {
 async fn assign_locations(clients: &Clients, plan: &Plan) {
     let first = &plan.regions[0];
     let client = clients.for_region(first);
-    let status = client.get(format!("{}/api/v1/status", first.url()));
-    let Some(status) = try_request::<Status>(status.timeout(REQUEST_TIMEOUT)).await else {
+    let Some(report) = try_request(client, first, GetStatus {}, REQUEST_TIMEOUT).await else {
         return;
     };
     for (region, location) in plan.regions.iter().zip(MAP_LOCATIONS) {
         // `place` is the region's location on the map.
-        if region_status(&status, region).is_some_and(|entry| entry.place.is_none()) {
-            let url = format!("{}/api/v1/regions/{}/place", first.url(), region.name);
+        if region_status(&report.status, region).is_some_and(|entry| entry.place.is_none()) {
+            let name = region.name.clone();
             let body = PlaceRequest {
                 place: location.to_owned(),
             };
-            let _: Option<Placed> =
-                try_request(client.put(url).json(&body).timeout(REQUEST_TIMEOUT)).await;
+            let request = PutRegionLocation { name, body };
+            try_request(client, first, request, REQUEST_TIMEOUT).await;
         }
     }
 }
 
-/// Sends a request and decodes the response. Returns `None` on any error.
-async fn try_request<T: DeserializeOwned>(request: reqwest::RequestBuilder) -> Option<T> {
-    let response = request.send().await.ok()?.error_for_status().ok()?;
+/// Sends a request to `region` and decodes the response. Returns `None` on any error.
+async fn try_request<E: Endpoint<Response: DeserializeOwned>>(
+    client: &reqwest::Client,
+    region: &Region,
+    request: E,
+    timeout: Duration,
+) -> Option<E::Response> {
+    let url = format!("{}{}", region.url(), request.target());
+    let mut builder = client.request(E::METHOD, url).timeout(timeout);
+    if let Some(body) = request.body() {
+        builder = builder.json(body);
+    }
+    let response = builder.send().await.ok()?.error_for_status().ok()?;
     response.json().await.ok()
 }

@@ -8,12 +8,12 @@
 
 use futures_util::future::join_all;
 
-use crate::api::types::{Contents, UntaggedManifests};
+use crate::api::endpoints::{GetContents, ListUntagged, UntaggedQuery};
 use crate::cli::images::delete::delete_reference;
-use crate::cli::images::tags::{page_after, repository_tags};
-use crate::cli::selftest;
+use crate::cli::images::tags::repository_tags;
 use crate::cli::test_policy::REPOSITORY;
 use crate::client::{Client, Failure};
+use crate::client::{round_trip, test_image};
 use crate::model::oci::RepositoryName;
 
 const BATCH_SIZE: usize = 16;
@@ -29,7 +29,7 @@ pub async fn clean_up(client: &Client) {
             .iter()
             .map(|digest| delete_probe(client, &repository, digest));
         let deleted: Vec<&str> = join_all(deletes).await.into_iter().flatten().collect();
-        selftest::purge(client, &deleted).await;
+        round_trip::purge(client, &deleted).await;
     }
 }
 
@@ -43,14 +43,19 @@ async fn candidates(client: &Client, repository: &RepositoryName) -> Result<Vec<
         .filter(|row| row.tag.starts_with("d-"))
         .map(|row| row.digest)
         .collect();
-    let path = format!("/api/v1/untagged/{repository}");
-    let mut next = Some(path.clone());
-    while let Some(url) = next {
-        let page: UntaggedManifests = client.get(&url).await?;
+    let mut query = UntaggedQuery::default();
+    loop {
+        let name = repository.to_string();
+        let page = client.send(ListUntagged { name, query }).await?;
         digests.extend(page.manifests.into_iter().map(|manifest| manifest.digest));
-        next = page.last.map(|last| page_after(&path, &last));
+        if page.last.is_none() {
+            return Ok(digests);
+        }
+        query = UntaggedQuery {
+            last: page.last,
+            ..UntaggedQuery::default()
+        };
     }
-    Ok(digests)
 }
 
 /// Deletes the manifest if a drill pushed it, and then returns its digest.
@@ -59,14 +64,12 @@ async fn delete_probe<'a>(
     repository: &RepositoryName,
     digest: &'a str,
 ) -> Option<&'a str> {
-    let contents: Contents = client
-        .get(&format!("/api/v1/contents/{repository}@{digest}"))
-        .await
-        .ok()?;
+    let image = format!("{repository}@{digest}");
+    let contents = client.send(GetContents { image }).await.ok()?;
     let annotations = &contents.manifest["annotations"];
     annotations
         .get(LEGACY_ANNOTATION)
-        .or(annotations.get(selftest::ANNOTATION))?;
+        .or(annotations.get(test_image::ANNOTATION))?;
     delete_reference(client, repository, digest).await.ok()?;
     Some(digest)
 }

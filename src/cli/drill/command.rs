@@ -6,12 +6,12 @@
 use std::collections::BTreeMap;
 
 use clap::ValueEnum;
-use reqwest::Method;
 
-use crate::api::types::{DrillReport, Drills, Scenario};
+use crate::api::endpoints::{AbortDrill, ListDrills};
+use crate::api::types::{DrillReport, Drills, Scenario, ScenariosQuery};
 use crate::cli::connection::Connection;
 use crate::cli::drill::execute::RunArgs;
-use crate::cli::drill::plan::{ALL_SCENARIOS, DRILLS_PATH, ScenarioArgs, check_preflight, plan};
+use crate::cli::drill::plan::{ScenarioArgs, check_preflight, plan};
 use crate::cli::drill::report::ReportFormat;
 use crate::cli::drill::{execute, preconditions, report};
 use crate::cli::output::Format;
@@ -89,7 +89,8 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
 }
 
 async fn drills(client: &Client) -> Result<Drills, Failure> {
-    client.get(&format!("{DRILLS_PATH}{ALL_SCENARIOS}")).await
+    let query = ScenariosQuery::ALL;
+    client.send(ListDrills { query }).await
 }
 
 fn list_scenarios(format: Format) -> Result<(), Failure> {
@@ -123,8 +124,11 @@ async fn abort(client: &Client, format: Format) -> Result<(), Failure> {
             "list recent drills with `roadstead drill history`",
         ));
     };
-    let path = format!("{DRILLS_PATH}/{}{ALL_SCENARIOS}", running.id);
-    let remaining: Drills = client.call(Method::DELETE, &path).await?;
+    let request = AbortDrill {
+        id: running.id,
+        query: ScenariosQuery::ALL,
+    };
+    let remaining = client.send(request).await?;
     format.show(&remaining, |remaining| {
         format!(
             "drill aborted; {} returns to service within ten seconds\n{}",

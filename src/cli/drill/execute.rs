@@ -14,12 +14,15 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use futures_util::future::join_all;
-use reqwest::Method;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::api::endpoints::{
+    AbortDrill, FinishDrill, GetStatus, ListDrills, PutDrillOutage, StartDrill,
+};
 use crate::api::types::{
-    DrillEvent, DrillPlan, DrillReport, DrillStarted, Drills, GoOn, Scenario, State, Status,
+    DrillEvent, DrillPlan, DrillQuery, DrillReport, DrillStarted, GoOn, Scenario, ScenariosQuery,
+    State, Status,
 };
 use crate::cli::connection::{Connection, is_loopback};
 use crate::cli::drill::cleanup::clean_up;
@@ -27,7 +30,7 @@ use crate::cli::drill::failures::failures;
 use crate::cli::drill::guarantees::Checks;
 use crate::cli::drill::limits::{Ending, Limits};
 use crate::cli::drill::partial::{PartialProbes, is_relayed};
-use crate::cli::drill::plan::{DRILLS_PATH, ScenarioArgs, check_preflight};
+use crate::cli::drill::plan::{ScenarioArgs, check_preflight};
 use crate::cli::drill::probe::{Images, Measurements, Probe};
 use crate::cli::drill::servers::Addresses;
 use crate::cli::drill::{baseline, preconditions, probe, report, shared_name};
@@ -120,15 +123,19 @@ pub async fn run(args: &RunArgs, connection: Connection, format: Format) -> Resu
     let start = async {
         let baseline = baseline::establish(&probes, naming);
         let images = with_elapsed_time("testing every address", baseline).await?;
-        let path = format!("{DRILLS_PATH}?force={}", args.scope.force);
-        let started: DrillStarted = client.send(Method::POST, &path, &planned.request).await?;
+        let query = DrillQuery {
+            force: args.scope.force,
+        };
+        let body = planned.request.clone();
+        let started = client.send(StartDrill { query, body }).await?;
         Ok((images, started))
     };
     let (images, started) = match start.await {
         Ok(both) => both,
         Err(failure) => {
             // Another drill that has started meanwhile still needs its images.
-            let drills = client.get::<Drills>(DRILLS_PATH).await;
+            let query = ScenariosQuery::default();
+            let drills = client.send(ListDrills { query }).await;
             if drills.is_ok_and(|it| it.running.is_none()) {
                 with_elapsed_time("deleting test images", clean_up(client)).await;
             }
@@ -141,7 +148,6 @@ pub async fn run(args: &RunArgs, connection: Connection, format: Format) -> Resu
         client: planned.control,
         addresses: planned.addresses,
         probes,
-        path: format!("{DRILLS_PATH}/{}", started.id),
         images,
         started,
         timeline: Timeline {
@@ -215,8 +221,6 @@ struct Drill<'a> {
     /// One for each address.
     probes: Vec<Probe>,
     started: DrillStarted,
-    /// The API path of this drill.
-    path: String,
     timeline: Timeline,
     images: Images,
     /// The additional probes of a partial failure.
@@ -255,18 +259,21 @@ impl Drill<'_> {
         let evaluation = self.evaluate(&limits, &ending);
         let report =
             with_elapsed_time("verifying that all regions have every push", evaluation).await;
-        let path = format!("{}/report", self.path);
-        let _: Drills = self.client.send(Method::POST, &path, &report).await?;
+        let request = FinishDrill {
+            id: id.clone(),
+            query: ScenariosQuery::default(),
+            body: report.clone(),
+        };
+        self.client.send(request).await?;
         Ok(report)
     }
 
     /// Starts or renews the fault if `is_active` is true, and lifts it otherwise.
     async fn set_fault(&self, is_active: bool) -> Result<(), Failure> {
         // `GoOn` is the drill's heartbeat. Its `away` field keeps the region out of service.
-        let _: GoOn = self
-            .client
-            .send(Method::PUT, &self.path, &GoOn { away: is_active })
-            .await?;
+        let body = GoOn { away: is_active };
+        let id = self.started.id.clone();
+        self.client.send(PutDrillOutage { id, body }).await?;
         Ok(())
     }
 
@@ -369,7 +376,7 @@ impl Drill<'_> {
 
     async fn status(&self) -> Option<Status> {
         let client = self.client.clone().with_timeout(STATUS_TIMEOUT);
-        client.get("/api/v1/status").await.ok()
+        Some(client.send(GetStatus {}).await.ok()?.status)
     }
 
     /// Returns whether the drill's regions are up to date, and the status shows no trace of the fault.
@@ -504,7 +511,9 @@ impl Drill<'_> {
 
     /// Ends a failed or interrupted drill, which lifts the fault.
     async fn abort(&self) -> Result<(), Failure> {
-        let result: Result<Drills, Failure> = self.client.call(Method::DELETE, &self.path).await;
+        let id = self.started.id.clone();
+        let query = ScenariosQuery::default();
+        let result = self.client.send(AbortDrill { id, query }).await;
         result.map(drop).map_err(|_| {
             Failure::unhealed(
                 "failed to stop the drill cleanly; the region returns to service automatically \

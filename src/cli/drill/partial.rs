@@ -10,7 +10,8 @@ use reqwest::{Method, StatusCode};
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::types::{DrillPlan, Scenario, Status};
+use crate::api::endpoints::GetStatus;
+use crate::api::types::{DrillPlan, Scenario, Status, StatusReport};
 use crate::cli::drill::guarantees::{
     Checks, Outcome, all_succeeded, describe_slowest, not_delayed, observed_within, seconds,
     select, served_within,
@@ -19,13 +20,14 @@ use crate::cli::drill::image_probe::{Attempt, Operation, push_and_pull, referenc
 use crate::cli::drill::preconditions::Planned;
 use crate::cli::drill::probe::is_expected;
 use crate::cli::drill::servers::Server;
-use crate::cli::selftest::Image;
+use crate::cli::output;
 use crate::cli::test_policy::Naming;
-use crate::cli::{output, selftest};
 use crate::client::Client;
+use crate::client::round_trip;
+use crate::client::test_image::Image;
 use crate::model::drill_checks::{CheckId, Kind};
+use crate::net::probe::Step;
 
-const STATUS_PATH: &str = "/api/v1/status";
 const IMAGE_INTERVAL: Duration = Duration::from_secs(1);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// The time within which a stalled disk or a broken link must be detected.
@@ -137,7 +139,7 @@ impl PartialProbes {
     }
 
     async fn is_reported(&self) -> bool {
-        let Ok(status) = self.client.get::<Status>(STATUS_PATH).await else {
+        let Ok(StatusReport { status, .. }) = self.client.send(GetStatus {}).await else {
             return false;
         };
         if self.plan.scenario == Scenario::BrokenLink {
@@ -151,7 +153,7 @@ impl PartialProbes {
     async fn push_health_is(&self, expected: StatusCode) -> bool {
         let requests = self.targets.iter().map(|server| {
             let url = format!("{}/healthz?for=pushes", server.url);
-            selftest::expect_status(self.client.request(Method::GET, &url), expected)
+            round_trip::expect_status(Step::Push, self.client.request(Method::GET, &url), expected)
         });
         join_all(requests).await.iter().all(Result::is_ok)
     }
@@ -171,7 +173,7 @@ impl PartialProbes {
         let push = async |entry: &Server, image: &Image| {
             let reference = reference(self.naming, drill_id, image);
             let push =
-                selftest::push_through(&self.client, &entry.url, &near.url, &reference, image);
+                round_trip::push_through(&self.client, &entry.url, &near.url, &reference, image);
             Attempt::measure(Operation::Push, near, near, push).await
         };
         let (forwarded_push, direct_push) = (push(far, forwarded).await, push(near, direct).await);

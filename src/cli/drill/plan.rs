@@ -4,16 +4,11 @@
 
 use std::time::Duration;
 
-use reqwest::Method;
-
-use crate::api::types::{DrillPlan, DrillRequest, Scenario};
+use crate::api::endpoints::PlanDrill;
+use crate::api::types::{DrillPlan, DrillQuery, DrillRequest, Scenario};
 use crate::cli::output;
 use crate::client::{Client, Failure};
 use crate::model::topology::RegionName;
-
-pub const DRILLS_PATH: &str = "/api/v1/drills";
-/// Requests the reports of all scenarios, including those of partial failures.
-pub const ALL_SCENARIOS: &str = "?scenarios=all";
 
 #[derive(Clone, Debug, clap::Args)]
 pub struct ScenarioArgs {
@@ -62,8 +57,9 @@ pub async fn plan(
 ) -> Result<DrillPlan, Failure> {
     let validated = request.validate();
     validated.map_err(|(message, next_step)| Failure::refused(message, next_step))?;
-    let path = format!("{DRILLS_PATH}/plan?force={force}");
-    client.send(Method::POST, &path, request).await
+    let query = DrillQuery { force };
+    let body = request.clone();
+    client.send(PlanDrill { query, body }).await
 }
 
 /// Fails if any preflight check failed.

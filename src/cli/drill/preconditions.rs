@@ -1,7 +1,8 @@
 //! The checks that decide whether a drill can start. `drill plan` and `drill run` share them, and they
 //! write nothing.
 
-use crate::api::types::{DrillCheck, DrillPlan, DrillRequest, Status};
+use crate::api::endpoints::GetStatus;
+use crate::api::types::{DrillCheck, DrillPlan, DrillRequest};
 use crate::cli::drill::image_probe::Operation;
 use crate::cli::drill::plan::{ScenarioArgs, plan};
 use crate::cli::drill::probe::is_expected;
@@ -35,7 +36,7 @@ pub async fn check(scope: &ScenarioArgs, client: &Client) -> Result<Planned, Fai
         ..scope.request()
     };
     let mut plan = plan(&control, &request, scope.force).await?;
-    let status: Status = control.get("/api/v1/status").await?;
+    let status = control.send(GetStatus {}).await?.status;
     let (mut targets, mut missing) = (Vec::new(), Vec::new());
     for name in [&plan.region].into_iter().chain(&plan.peer_region) {
         let mut regions = status.regions.iter();

@@ -8,10 +8,11 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use reqwest::{Method, StatusCode};
 
+use crate::api::endpoints::ListRegions;
 use crate::api::types::{DrillCheck, Regions};
-use crate::cli::selftest::region_of;
 use crate::client::{Client, Failure, error_chain};
 use crate::model::drill_checks::Subject;
+use crate::net::probe;
 
 const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 
@@ -71,7 +72,7 @@ impl Addresses {
             ));
         }
         let responding = client.filter_servers(|url| servers.iter().any(|it| it.url == url));
-        let list: Regions = responding.get("/api/v1/regions").await?;
+        let list = responding.send(ListRegions {}).await?;
         Ok(Addresses::classify(servers, &silent, &list))
     }
 
@@ -119,11 +120,12 @@ impl Addresses {
 /// because the probes would then look like an outage.
 async fn call(client: &Client, url: &str) -> Result<Result<String, String>, Failure> {
     let request = client.request(Method::GET, &format!("{url}/v2/"));
-    let response = match request.timeout(RESPONSE_TIMEOUT).send().await {
-        Ok(response) => response,
-        Err(error) => return Ok(Err(error_chain(&error.without_url()))),
+    let describe = |error: reqwest::Error| error_chain(&error.without_url());
+    let identity = match probe::connect(request.timeout(RESPONSE_TIMEOUT), describe).await {
+        Ok(identity) => identity,
+        Err(failure) => return Ok(Err(failure.to_string())),
     };
-    match (region_of(&response), response.status()) {
+    match (identity.region, identity.status) {
         (None, status) => Ok(Err(format!("got {status}, which is not from a region"))),
         (Some(_), StatusCode::UNAUTHORIZED) => Err(Failure::refused(
             format!("the drill cannot probe {url}, because you have no valid login there"),

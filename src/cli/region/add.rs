@@ -10,11 +10,8 @@
 use std::io::IsTerminal;
 use std::net::SocketAddr;
 
-use reqwest::Method;
-
-use crate::api::types::{
-    Cancelled, JoinInvitation, JoinTokenRequest, NO_JOIN_TOKENS, PolicyChange, Regions,
-};
+use crate::api::endpoints::{CancelJoins, CreateJoinToken, ListRegions, SetPolicy};
+use crate::api::types::{JoinInvitation, JoinTokenRequest, NO_JOIN_TOKENS, PolicyValues};
 use crate::cli::images::risk::{current_impact, render_images};
 use crate::cli::output::Format;
 use crate::cli::region::tolerance::render_tolerance;
@@ -105,13 +102,13 @@ pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Fail
         node_data_dir,
         on_unmet,
     } = args;
-    let request = JoinTokenRequest {
+    let name = region.to_string();
+    let body = JoinTokenRequest {
         role,
         hours: Some(hours),
         dry_run,
     };
-    let path = format!("/api/v1/regions/{region}/join-token");
-    let invitation: JoinInvitation = client.send(Method::POST, &path, &request).await?;
+    let invitation = client.send(CreateJoinToken { name, body }).await?;
     let advertise = peer_advertise.as_deref().unwrap_or(ADDRESS_PLACEHOLDER);
     let command = serve_command(&invitation, &node_data_dir, advertise);
     let added = Added {
@@ -183,9 +180,9 @@ async fn set_on_unmet(client: &Client, on_unmet: OnUnmet) -> Result<(), Failure>
         OnUnmet::Hold => "hold",
         OnUnmet::Accept => "accept",
     };
-    let body = serde_json::json!({"on-unmet": value});
-    let path = "/api/v1/policies/*";
-    let _set: PolicyChange = client.send(Method::PUT, path, &body).await?;
+    let prefix = "*".to_owned();
+    let body = PolicyValues::from([("on-unmet".to_owned(), value.into())]);
+    client.send(SetPolicy { prefix, body }).await?;
     Ok(())
 }
 
@@ -196,7 +193,7 @@ pub async fn cancel(
     client: &Client,
     format: Format,
 ) -> Result<(), Failure> {
-    let list: Regions = client.get("/api/v1/regions").await?;
+    let list = client.send(ListRegions {}).await?;
     if list.awaited.contains(&region.to_string()) {
         output::eprint(&format!(
             "warning: this ends the wait for {region}, so pushes that needed it are acknowledged with fewer replicas\n"
@@ -215,8 +212,8 @@ pub async fn cancel(
             return Ok(());
         }
     }
-    let path = format!("/api/v1/regions/{region}/join-token");
-    let canceled: Cancelled = client.call(Method::DELETE, &path).await?;
+    let name = region.to_string();
+    let canceled = client.send(CancelJoins { name }).await?;
     format.show(&canceled, |canceled| {
         let name = if canceled.is_blocked {
             format!("blocked until you run `roadstead region add {region}`")

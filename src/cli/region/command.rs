@@ -6,9 +6,10 @@
 
 use std::time::Duration;
 
-use reqwest::Method;
-
-use crate::api::types::{PrefixReclaimed, RegionChanged, RoleRequest};
+use crate::api::endpoints::{
+    PutRegionRole, ReclaimBlobs, RemoveStandby, ResumeRegion, SetRemote, UnsetRemote,
+};
+use crate::api::types::{ReclaimQuery, RoleRequest};
 use crate::cli::output;
 use crate::cli::output::Format;
 use crate::cli::region::tolerance::show_change;
@@ -168,8 +169,11 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                 return Ok(());
             }
 
-            let path = format!("/api/v1/regions/{region}/nodes/{node}");
-            let changed: RegionChanged = client.call(Method::DELETE, &path).await?;
+            let request = RemoveStandby {
+                name: region.to_string(),
+                node: node.to_string(),
+            };
+            let changed = client.send(request).await?;
             let next_step = "the node's data directory can no longer be used; empty it (on Kubernetes, delete the \
                 Pod's PersistentVolumeClaims) before you add the node again";
             let headline = format!("removing node {node} from {region}\n");
@@ -198,8 +202,8 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             )
         }
         Command::Resume { region } => {
-            let path = format!("/api/v1/regions/{region}/resume");
-            let changed: RegionChanged = client.call(Method::POST, &path).await?;
+            let name = region.to_string();
+            let changed = client.send(ResumeRegion { name }).await?;
             let next_step = "run `roadstead status` to see when the region's replicas count again";
             let headline = format!("{region} is no longer draining\n");
             show_change(&changed, &headline, next_step, format)
@@ -219,8 +223,11 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                 return Ok(());
             }
 
-            let path = format!("/api/v1/regions/{region}/reclaim?delete_adopted={delete_adopted}");
-            let reclaimed: PrefixReclaimed = client.call(Method::POST, &path).await?;
+            let request = ReclaimBlobs {
+                name: region.to_string(),
+                query: ReclaimQuery { delete_adopted },
+            };
+            let reclaimed = client.send(request).await?;
             format.show(&reclaimed, |reclaimed| {
                 format!(
                     "{} owns its blob store, and deletion will resume\n\
@@ -232,14 +239,12 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
         Command::Prefer(args) => prefer::run(args, &client, format).await,
         Command::Place(args) => location::run(args, &client, format).await,
         Command::Remote { region, off } => {
-            let (method, state) = if off {
-                (Method::DELETE, "no longer remote")
+            let name = region.to_string();
+            let (changed, state) = if off {
+                (client.send(UnsetRemote { name }).await?, "no longer remote")
             } else {
-                (Method::PUT, "becoming remote")
+                (client.send(SetRemote { name }).await?, "becoming remote")
             };
-            let changed: RegionChanged = client
-                .call(method, &format!("/api/v1/regions/{region}/remote"))
-                .await?;
             let next_step = "check progress with `roadstead status`";
             show_change(
                 &changed,
@@ -259,9 +264,9 @@ async fn set_role(
     role: Role,
     format: Format,
 ) -> Result<(), Failure> {
-    let path = format!("/api/v1/regions/{region}/role");
+    let name = region.to_string();
     let body = RoleRequest { role };
-    let changed: RegionChanged = client.send(Method::PUT, &path, &body).await?;
+    let changed = client.send(PutRegionRole { name, body }).await?;
     let next_step = "check progress with `roadstead region list`";
     let headline = format!("{region} is becoming a {role}\n");
     show_change(&changed, &headline, next_step, format)

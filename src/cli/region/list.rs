@@ -6,7 +6,8 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use crate::api::types::{Drain, Node, RegionMember, Regions, State, StoreOperation, StoreState};
+use crate::api::endpoints::{GetRegion, ListRegions};
+use crate::api::types::{Drain, Node, RegionMember, State, StoreOperation, StoreState};
 use crate::cli::output::Format;
 use crate::cli::region::move_blobs;
 use crate::cli::{output, status};
@@ -19,7 +20,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub async fn list(client: &Client, format: Format) -> Result<(), Failure> {
     let client = client.clone().with_timeout(REQUEST_TIMEOUT);
-    let regions: Regions = client.get("/api/v1/regions").await?;
+    let regions = client.send(ListRegions {}).await?;
     format.show(&regions, |regions| {
         let header = [
             "REGION",
@@ -60,13 +61,11 @@ pub async fn list(client: &Client, format: Format) -> Result<(), Failure> {
 
 pub async fn show(client: &Client, region: &RegionName, format: Format) -> Result<(), Failure> {
     let client = client.clone().with_timeout(REQUEST_TIMEOUT);
-    let member: RegionMember = client.get(&format!("/api/v1/regions/{region}")).await?;
+    let name = region.to_string();
+    let member = client.send(GetRegion { name }).await?;
     let mut remote = BTreeMap::new();
     if member.region.role == Role::Learner && format == Format::Table {
-        remote = client
-            .get::<Regions>("/api/v1/regions")
-            .await?
-            .remote_regions;
+        remote = client.send(ListRegions {}).await?.remote_regions;
     }
     format.show(&member, |member| render_details(member, &remote))
 }

@@ -1,8 +1,7 @@
 //! `roadstead region place`: sets or clears a region's location on the console map.
 
-use reqwest::Method;
-
-use crate::api::types::{PlaceRequest, Placed};
+use crate::api::endpoints::{DeleteRegionLocation, PutRegionLocation};
+use crate::api::types::PlaceRequest;
 use crate::cli::output::Format;
 use crate::client::{Client, Failure};
 use crate::model::topology::RegionName;
@@ -24,13 +23,13 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Failure> {
-    let path = format!("/api/v1/regions/{}/place", args.region);
-    let response: Placed = match args.place {
+    let name = args.region.to_string();
+    let response = match args.place {
         Some(place) => {
-            let request = PlaceRequest { place };
-            client.send(Method::PUT, &path, &request).await?
+            let body = PlaceRequest { place };
+            client.send(PutRegionLocation { name, body }).await?
         }
-        None => client.call(Method::DELETE, &path).await?,
+        None => client.send(DeleteRegionLocation { name }).await?,
     };
     format.show(&response, |response| match &response.place {
         Some(place) => format!(

@@ -9,10 +9,10 @@
 
 use std::time::Duration;
 
-use reqwest::Method;
 use tokio::time::Instant;
 
-use crate::api::types::{MovingBlobs, Region, RegionMember, State, StoreRequest};
+use crate::api::endpoints::{GetRegion, MoveBlobs};
+use crate::api::types::{MovingBlobs, Region, State, StoreQuery, StoreRequest};
 use crate::cli::output;
 use crate::cli::output::Format;
 use crate::cli::stopped_loops::warn_of_stopped_loops;
@@ -99,12 +99,14 @@ pub fn describe_remaining(moving: &MovingBlobs) -> String {
 }
 
 pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Failure> {
-    let query = if args.force { "?force=true" } else { "" };
-    let path = format!("/api/v1/regions/{}/store{query}", args.region);
-    let request = StoreRequest {
-        to: args.to.clone(),
+    let request = MoveBlobs {
+        name: args.region.to_string(),
+        query: StoreQuery { force: args.force },
+        body: StoreRequest {
+            to: args.to.clone(),
+        },
     };
-    let _started: StoreRequest = client.send(Method::PUT, &path, &request).await?;
+    client.send(request).await?;
     let mut progress = Progress::new(&format!("moving blobs in {}", args.region));
     let region = wait(&args, client, &mut progress).await;
     progress.finish();
@@ -120,11 +122,13 @@ pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Fail
 async fn wait(args: &Args, client: &Client, progress: &mut Progress) -> Result<Region, Failure> {
     warn_of_stopped_loops(client).await;
     let (name, to_disk) = (&args.region, args.to == DISK);
-    let path = format!("/api/v1/regions/{name}");
     let deadline = Instant::now() + args.timeout;
     let (mut last_progress, mut fewest_left) = (Instant::now(), u64::MAX);
     loop {
-        let RegionMember { region, .. } = client.poll(&path, deadline).await?;
+        let request = GetRegion {
+            name: name.to_string(),
+        };
+        let region = client.poll(request, deadline).await?.region;
         let state = match stage(&region, to_disk) {
             Stage::Finished => return Ok(region),
             Stage::Canceled => {

@@ -1,13 +1,10 @@
 //! `roadstead region prefer`: shows, sets or clears the preferred leader region.
 
-use reqwest::Method;
-
+use crate::api::endpoints::{DeletePreferredLeader, GetPreferredLeader, PutPreferredLeader};
 use crate::api::types::{PreferLeader, PreferredLeader};
 use crate::cli::output::Format;
 use crate::client::{Client, Failure};
 use crate::model::topology::RegionName;
-
-const PATH: &str = "/api/v1/preferred-leader";
 
 #[derive(Debug, clap::Args)]
 #[group(required = false, multiple = false)]
@@ -20,14 +17,14 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Failure> {
-    let preferred: PreferredLeader = match (args.region, args.none) {
+    let preferred = match (args.region, args.none) {
         (Some(region), _) => {
             let region = region.to_string();
-            let request = PreferLeader { region };
-            client.send(Method::PUT, PATH, &request).await?
+            let body = PreferLeader { region };
+            client.send(PutPreferredLeader { body }).await?
         }
-        (None, true) => client.call(Method::DELETE, PATH).await?,
-        (None, false) => client.get(PATH).await?,
+        (None, true) => client.send(DeletePreferredLeader {}).await?,
+        (None, false) => client.send(GetPreferredLeader {}).await?,
     };
     format.show(&preferred, render)
 }

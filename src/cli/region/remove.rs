@@ -10,10 +10,15 @@
 use std::cell::Cell;
 use std::time::Duration;
 
-use reqwest::Method;
 use tokio::time::Instant;
 
-use crate::api::types::{Drain, DrainRequest, RegionChanged, Regions, Removal, Risk, State};
+use crate::api::endpoints::{
+    DrainRegion, GetRisk, ListRegions, PreviewRemoval, RemoveRegion, ResumeRegion, RiskQuery,
+};
+use crate::api::types::{
+    Drain, DrainRequest, RegionChanged, Regions, Removal, RemovalPreviewQuery, RemovalQuery, Risk,
+    State,
+};
 use crate::cli::output;
 use crate::cli::output::Format;
 use crate::cli::region::tolerance::render_tolerance;
@@ -63,11 +68,11 @@ pub async fn drain(
     region: &RegionName,
     grace: Duration,
 ) -> Result<RegionChanged, Failure> {
-    let request = DrainRequest {
+    let name = region.to_string();
+    let body = DrainRequest {
         grace_seconds: Some(grace.as_secs()),
     };
-    let path = format!("/api/v1/regions/{region}/drain");
-    client.send(Method::POST, &path, &request).await
+    client.send(DrainRegion { name, body }).await
 }
 
 pub(super) async fn plan(
@@ -75,9 +80,9 @@ pub(super) async fn plan(
     region: &RegionName,
     force: bool,
 ) -> Result<Removal, Failure> {
-    client
-        .get(&format!("/api/v1/regions/{region}/removal?force={force}"))
-        .await
+    let name = region.to_string();
+    let query = RemovalPreviewQuery { force };
+    client.send(PreviewRemoval { name, query }).await
 }
 
 /// Lists the tags that can be pulled only if `region` stays.
@@ -85,13 +90,14 @@ pub(super) async fn lost_tags(
     client: &Client,
     region: &RegionName,
 ) -> Result<Vec<String>, Failure> {
+    let query = RiskQuery {
+        lose: Some(region.to_string()),
+    };
     // The server responds with 404 for a region that is neither a member nor awaited.
-    Ok(
-        match client.find(&format!("/api/v1/risk?lose={region}")).await? {
-            Some(Risk::One(loss)) => loss.unpullable_tags,
-            _ => Vec::new(),
-        },
-    )
+    Ok(match client.find(GetRisk { query }).await? {
+        Some(Risk::One(loss)) => loss.unpullable_tags,
+        _ => Vec::new(),
+    })
 }
 
 /// Carries out the plan of a forced removal.
@@ -142,9 +148,8 @@ pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Fail
         return show_result(region, &before, lost_tags, true, format);
     };
     if failure.is_refused() && before.member.drain.is_none() {
-        let path = format!("/api/v1/regions/{region}/resume");
-        let resumed = client.call::<RegionChanged>(Method::POST, &path).await;
-        if resumed.is_ok() {
+        let name = region.to_string();
+        if client.send(ResumeRegion { name }).await.is_ok() {
             let next_step = format!("the drain was canceled, so {region} is in service as before");
             return Err(failure.with_next_step(next_step));
         }
@@ -193,15 +198,17 @@ async fn drain_and_remove(
             }
         }
     }
-    let path = format!("/api/v1/regions/{region}?force={}", args.force);
     let mut last_rejection: Option<Failure> = None;
     loop {
         if !args.force {
             wait_for_drain(client, region, deadline).await?;
         }
         is_requested.set(true);
-        let request = || client.call::<RegionChanged>(Method::DELETE, &path);
-        let Err(failure) = retry_transient(deadline, request).await else {
+        let request = RemoveRegion {
+            name: region.to_string(),
+            query: RemovalQuery { force: args.force },
+        };
+        let Err(failure) = client.poll(request, deadline).await else {
             break;
         };
         // The removal may have succeeded although its response was lost.
@@ -246,7 +253,7 @@ async fn is_removed(
     region: &RegionName,
     deadline: Instant,
 ) -> Result<bool, Failure> {
-    let members = client.poll("/api/v1/regions", deadline).await?;
+    let members = client.poll(ListRegions {}, deadline).await?;
     Ok(is_absent(&members, region))
 }
 

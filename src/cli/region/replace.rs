@@ -1,10 +1,10 @@
 //! `roadstead region replace`: removes a failed region's nodes, and lets a new one join in their place.
 //! The command can be repeated after an interruption.
 
-use reqwest::Method;
 use serde::Serialize;
 
-use crate::api::types::{JoinInvitation, JoinTokenRequest, Replacement};
+use crate::api::endpoints::{CreateJoinToken, PrepareReplacement, PreviewReplacement};
+use crate::api::types::JoinTokenRequest;
 use crate::cli::output;
 use crate::cli::output::Format;
 use crate::cli::region::{add, remove};
@@ -36,8 +36,8 @@ struct Report<'a> {
 
 pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Failure> {
     let region = &args.region;
-    let path = format!("/api/v1/regions/{}/replacement", args.region);
-    let plan: Replacement = client.get(&path).await?;
+    let name = || region.to_string();
+    let plan = client.send(PreviewReplacement { name: name() }).await?;
     let mut report = Report {
         region: region.as_str(),
         role: plan.role,
@@ -68,7 +68,7 @@ pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Fail
                 return Ok(());
             }
             // The region may have returned while the prompt was open.
-            client.call::<Replacement>(Method::PUT, &path).await?;
+            client.send(PrepareReplacement { name: name() }).await?;
             let removed = remove::force(client, region, &removal).await;
             removed.map_err(|failure| {
                 failure.with_next_step("check `roadstead status`, and run this command again")
@@ -79,12 +79,11 @@ pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Fail
         return format.show(&report, |_| "nothing was changed\n".to_owned());
     }
     if plan.needs_approval {
-        let request = JoinTokenRequest {
+        let body = JoinTokenRequest {
             role: Some(plan.role),
             ..JoinTokenRequest::default()
         };
-        let path = format!("/api/v1/regions/{region}/join-token");
-        let invitation: JoinInvitation = client.send(Method::POST, &path, &request).await?;
+        let invitation = client.send(CreateJoinToken { name: name(), body }).await?;
         report.command =
             add::serve_command(&invitation, "/var/lib/roadstead", add::ADDRESS_PLACEHOLDER)
                 .filter(|_| plan.needs_token);

@@ -7,65 +7,32 @@
 //! simulated fault therefore ends by itself if the client, this node or the network between
 //! them fails. A drill changes nothing unless all of its preflight checks pass.
 
-use std::convert::Infallible;
 use std::io;
 use std::time::Duration;
 
 use axum::Json;
-use axum::extract::{FromRequestParts, Path, Query, State};
-use http::request::Parts;
+use axum::extract::{Path, Query, State};
 
-use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Route};
+use crate::api::admin::call::{Api, ApiError, ApiResult, Body, Caller, QueryParams, Route, route};
 use crate::api::admin::drills::fault::set_fault;
-use crate::api::admin::drills::plan::{FORCE_DESCRIPTION, make_plan};
+use crate::api::admin::drills::plan::make_plan;
 use crate::api::admin::drills::running::{HINT, describe, end, running};
+use crate::api::endpoints::{AbortDrill, FinishDrill, ListDrills, PutDrillOutage, StartDrill};
 use crate::api::types::{
-    DrillReport, DrillRequest, DrillStarted, Drills, Force, GoOn, Maintenance, Scenario,
+    DrillQuery, DrillReport, DrillRequest, DrillStarted, Drills, GoOn, Maintenance, Scenario,
+    ScenarioSelection, ScenariosQuery,
 };
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::util::clock::milliseconds;
 
-const DRILLS_PATH: &str = "/api/v1/drills";
-const DRILL_PATH: &str = "/api/v1/drills/{id}";
-const ID_DESCRIPTION: &str = "Drill ID";
-const SCENARIOS_DESCRIPTION: &str = "Set to `all` to include the reports of link and disk drills";
-
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get(DRILLS_PATH, list, Access::Authenticated)
-            .summary("List the running drill and the reports of earlier drills")
-            .response::<Drills>()
-            .query_param("scenarios", SCENARIOS_DESCRIPTION),
-        Route::post(DRILLS_PATH, start, Access::GlobalAdmin("drill-start"))
-            .summary("Start a drill")
-            .response::<DrillStarted>()
-            .query_param("force", FORCE_DESCRIPTION)
-            .body::<DrillRequest>()
-            .errors(&[409]),
-        Route::put(DRILL_PATH, set_outage, Access::GlobalAdmin("drill-go-on"))
-            .summary("Extend a drill's outage by ten seconds, or return the region to service")
-            .response::<GoOn>()
-            .path_param("id", ID_DESCRIPTION, "d1")
-            .body::<GoOn>()
-            .errors(&[404, 409]),
-        Route::delete(DRILL_PATH, abort, Access::GlobalAdmin("drill-abort"))
-            .summary("Abort a drill")
-            .response::<Drills>()
-            .path_param("id", ID_DESCRIPTION, "d1")
-            .query_param("scenarios", SCENARIOS_DESCRIPTION)
-            .errors(&[404]),
-        Route::post(
-            "/api/v1/drills/{id}/report",
-            report,
-            Access::GlobalAdmin("drill-report"),
-        )
-        .summary("Finish a drill and save its report")
-        .response::<Drills>()
-        .path_param("id", ID_DESCRIPTION, "d1")
-        .query_param("scenarios", SCENARIOS_DESCRIPTION)
-        .body::<DrillReport>()
-        .errors(&[404]),
+        route::<ListDrills, _>(list),
+        route::<StartDrill, _>(start),
+        route::<PutDrillOutage, _>(set_outage),
+        route::<AbortDrill, _>(abort),
+        route::<FinishDrill, _>(report),
     ]
 }
 
@@ -74,37 +41,23 @@ const FAULT_LEASE: Duration = Duration::from_secs(10);
 /// Time added to a drill's duration for the region to recover and the client to send its report.
 const RECOVERY_TIME: Duration = Duration::from_secs(600);
 
-/// The reports that a client can read.
-///
-/// The CLI of an earlier release fails on a list with a scenario that it does not know, so a client
-/// receives reports of partial failures only if it sends `?scenarios=all`.
-#[derive(Clone, Copy)]
-struct Readable {
-    includes_partial: bool,
+async fn list(
+    State(api): State<Api>,
+    _caller: Caller,
+    query: QueryParams<ScenariosQuery>,
+) -> ApiResult<Drills> {
+    Ok(Json(drills(&api, query)?))
 }
 
-impl FromRequestParts<Api> for Readable {
-    type Rejection = Infallible;
-
-    async fn from_request_parts(parts: &mut Parts, _api: &Api) -> Result<Readable, Infallible> {
-        let mut parameters = parts.uri.query().unwrap_or_default().split('&');
-        Ok(Readable {
-            includes_partial: parameters.any(|parameter| parameter == "scenarios=all"),
-        })
-    }
-}
-
-async fn list(State(api): State<Api>, _caller: Caller, readable: Readable) -> ApiResult<Drills> {
-    Ok(Json(drills(&api, readable)?))
-}
-
-fn drills(api: &Api, readable: Readable) -> io::Result<Drills> {
+fn drills(api: &Api, query: QueryParams<ScenariosQuery>) -> io::Result<Drills> {
+    // An invalid query selects the default reports.
+    let includes_partial = query.is_ok_and(|query| query.scenarios == Some(ScenarioSelection::All));
     let stored = api.metadata.view().drills()?;
     // Skip reports that do not parse, since a later release may have written them.
     let reports = stored
         .iter()
         .filter_map(|stored| serde_json::from_slice::<DrillReport>(stored).ok())
-        .filter(|report| readable.includes_partial || !report.scenario.is_partial());
+        .filter(|report| includes_partial || !report.scenario.is_partial());
     Ok(Drills {
         running: running(api)?,
         reports: reports.collect(),
@@ -114,7 +67,7 @@ fn drills(api: &Api, readable: Readable) -> io::Result<Drills> {
 async fn start(
     State(api): State<Api>,
     caller: Caller,
-    Query(Force { force }): Query<Force>,
+    Query(DrillQuery { force }): Query<DrillQuery>,
     Body(request): Body<DrillRequest>,
 ) -> ApiResult<DrillStarted> {
     let plan = make_plan(&api, &request, force).await?;
@@ -215,22 +168,22 @@ async fn set_outage(
 async fn abort(
     State(api): State<Api>,
     caller: Caller,
-    readable: Readable,
+    query: QueryParams<ScenariosQuery>,
     Path(id): Path<String>,
 ) -> ApiResult<Drills> {
     finish(&api, &caller, &id, None, "drill-abort").await?;
-    Ok(Json(drills(&api, readable)?))
+    Ok(Json(drills(&api, query)?))
 }
 
 async fn report(
     State(api): State<Api>,
     caller: Caller,
-    readable: Readable,
+    query: QueryParams<ScenariosQuery>,
     Path(id): Path<String>,
     Body(report): Body<DrillReport>,
 ) -> ApiResult<Drills> {
     finish(&api, &caller, &id, Some(&report), "drill-report").await?;
-    Ok(Json(drills(&api, readable)?))
+    Ok(Json(drills(&api, query)?))
 }
 
 async fn finish(

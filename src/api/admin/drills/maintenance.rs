@@ -2,14 +2,16 @@
 
 use axum::Json;
 use axum::extract::State;
-use serde::Deserialize;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, QueryParams, Route, gather, parse_query,
+    Api, ApiError, ApiResult, Body, Caller, QueryParams, Route, gather, parse_query, route,
 };
 use crate::api::admin::drills::running::{MAX_OUTAGE_SECONDS, end, running};
+use crate::api::endpoints::{EndMaintenance, GetMaintenance, StartMaintenance};
 use crate::api::types;
-use crate::api::types::{Maintenance, MaintenanceRequest, Region, Status, WithEffects};
+use crate::api::types::{
+    EndMaintenanceQuery, Maintenance, MaintenanceRequest, Region, Status, TurnQuery, WithEffects,
+};
 use crate::health::StatusInputs;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
@@ -17,48 +19,16 @@ use crate::model::rollout::{turn_id, turn_revision};
 use crate::state::query::AckPolicy;
 use crate::util::budget::Budget;
 
-const MAINTENANCE_PATH: &str = "/api/v1/maintenance";
-
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get(MAINTENANCE_PATH, show, Access::Authenticated)
-            .summary("Get the region that is out of service for maintenance or a drill")
-            .response::<Option<Maintenance>>(),
-        Route::put(
-            MAINTENANCE_PATH,
-            start,
-            Access::GlobalAdmin("maintenance-start"),
-        )
-        .summary("Start maintenance on a region")
-        .response::<Option<WithEffects<Maintenance>>>()
-        .body::<MaintenanceRequest>()
-        .query_param(
-            "turn",
-            "Start the region's turn for this revision of its Helm release",
-        )
-        .query_param("drain", "With `turn`, `false` leaves the region in service")
-        .errors(&[409]),
-        Route::delete(
-            MAINTENANCE_PATH,
-            stop,
-            Access::GlobalAdmin("maintenance-end"),
-        )
-        .summary("End maintenance and return the region to service")
-        .query_param("id", "End the maintenance only if it has this ID")
-        .response::<Option<Maintenance>>(),
+        route::<GetMaintenance, _>(show),
+        route::<StartMaintenance, _>(start),
+        route::<EndMaintenance, _>(stop),
     ]
 }
 
 /// The value of `Maintenance::what` that distinguishes maintenance from a drill.
 const MAINTENANCE_KIND: &str = "maintenance";
-
-/// The parameters that the chart's hook uses. Earlier releases ignore them.
-#[derive(Deserialize)]
-struct TurnQuery {
-    turn: Option<String>,
-    drain: Option<bool>,
-    id: Option<String>,
-}
 
 const MAX_REVISION_BYTES: usize = 64;
 const QUERY_HINT: &str =
@@ -82,7 +52,7 @@ async fn start(
         let hint = "use `--for 24h` or less, and start maintenance again to extend it";
         return Err(ApiError::invalid(message, hint));
     }
-    let TurnQuery { turn, drain, .. } = parse_query(query, QUERY_HINT)?;
+    let TurnQuery { turn, drain } = parse_query(query, QUERY_HINT)?;
     if turn
         .as_ref()
         .is_some_and(|revision| revision.len() > MAX_REVISION_BYTES)
@@ -243,7 +213,7 @@ fn danger_without(inputs: &StatusInputs, status: &Status, region: &str) -> Optio
 async fn stop(
     State(api): State<Api>,
     caller: Caller,
-    query: QueryParams<TurnQuery>,
+    query: QueryParams<EndMaintenanceQuery>,
 ) -> ApiResult<Option<Maintenance>> {
     let id = parse_query(query, QUERY_HINT)?.id;
     // A node with stale metadata would find no maintenance to end, and report success.

@@ -8,33 +8,28 @@ use axum::Json;
 use axum::extract::{Query, State};
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Route, active_node, gather, node_statuses,
+    Api, ApiError, ApiResult, Body, Route, active_node, gather, node_statuses, route,
     unpullable_in_use,
 };
 use crate::api::admin::drills::running::{HINT, MAX_OUTAGE_SECONDS, running};
+use crate::api::endpoints::PlanDrill;
 use crate::api::types;
-use crate::api::types::{DrillCheck, DrillPlan, DrillRequest, Force, Region, Scenario, Status};
+use crate::api::types::{
+    DrillCheck, DrillPlan, DrillQuery, DrillRequest, Region, Scenario, Status,
+};
 use crate::health::{Outage, StatusInputs};
 use crate::model::topology::NodeId;
 
 /// The number of images that the details of a check name.
 const MAX_EXAMPLES: usize = 3;
-pub const FORCE_DESCRIPTION: &str = "If `true`, accept that the drill stops pushes to some prefixes, or the pulls of a Kubernetes cluster";
 
 pub fn routes() -> Vec<Route> {
-    vec![
-        Route::post("/api/v1/drills/plan", plan, Access::GlobalAdmin("drill"))
-            .summary("Check whether a drill can start, without changing anything")
-            .response::<DrillPlan>()
-            .query_param("force", FORCE_DESCRIPTION)
-            .body::<DrillRequest>()
-            .errors(&[409]),
-    ]
+    vec![route::<PlanDrill, _>(plan)]
 }
 
 async fn plan(
     State(api): State<Api>,
-    Query(Force { force }): Query<Force>,
+    Query(DrillQuery { force }): Query<DrillQuery>,
     Body(request): Body<DrillRequest>,
 ) -> ApiResult<DrillPlan> {
     Ok(Json(make_plan(&api, &request, force).await?))

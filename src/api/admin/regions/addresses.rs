@@ -3,15 +3,12 @@
 use axum::Json;
 use axum::extract::State;
 
-use crate::api::admin::call::{Access, Api, ApiResult, Route, registry_addresses};
+use crate::api::admin::call::{Api, ApiResult, Route, registry_addresses, route};
+use crate::api::endpoints::ListAddresses;
 use crate::api::types::RegistryAddresses;
 
 pub fn routes() -> Vec<Route> {
-    vec![
-        Route::get("/api/v1/addresses", list, Access::Authenticated)
-            .summary("List the addresses at which the regions serve clients")
-            .response::<RegistryAddresses>(),
-    ]
+    vec![route::<ListAddresses, _>(list)]
 }
 
 async fn list(State(api): State<Api>) -> ApiResult<RegistryAddresses> {

@@ -10,64 +10,28 @@
 use axum::Json;
 use axum::extract::{Path, Query, State};
 
-use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Route, gather};
+use crate::api::admin::call::{Api, ApiError, ApiResult, Body, Caller, Route, gather, route};
 use crate::api::admin::regions::join_tokens::revoke_all;
 use crate::api::admin::regions::node::{HINT, member_node, unfinished_pushes};
 use crate::api::admin::regions::removal::{Obstacle, QUORUM_HINT, plan_removal};
 use crate::api::admin::regions::tolerance::tolerance;
-use crate::api::types::{DrainRequest, Force, RegionChanged, RoleRequest};
+use crate::api::endpoints::{
+    DrainRegion, PutRegionRole, RemoveRegion, RemoveStandby, ResumeRegion,
+};
+use crate::api::types::{DrainRequest, RegionChanged, RemovalQuery, RoleRequest};
 use crate::health::Outage;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::topology::{NodeId, Role};
 use crate::state::query::NodeInfo;
 
-const REGION_PATH: &str = "/api/v1/regions/{name}";
-const DRAIN_PATH: &str = "/api/v1/regions/{name}/drain";
-const RESUME_PATH: &str = "/api/v1/regions/{name}/resume";
-const ROLE_PATH: &str = "/api/v1/regions/{name}/role";
-const NODE_PATH: &str = "/api/v1/regions/{name}/nodes/{node}";
-const NAME_DESCRIPTION: &str = "Region name";
-
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::delete(
-            NODE_PATH,
-            remove_node,
-            Access::GlobalAdmin("region-remove-node"),
-        )
-        .summary("Remove a standby node")
-        .response::<RegionChanged>()
-        .path_param("name", NAME_DESCRIPTION, "r1")
-        .path_param("node", "Node ID", "0000000000000001")
-        .errors(&[404, 409]),
-        Route::delete(REGION_PATH, remove, Access::GlobalAdmin("region-remove"))
-            .summary("Remove a region")
-            .response::<RegionChanged>()
-            .path_param("name", NAME_DESCRIPTION, "r1")
-            .query_param(
-                "force",
-                "If `true`, remove the region even if data stored only there is lost, it is the \
-                 only relay of a broken link, or a Kubernetes cluster reaches no other region",
-            )
-            .errors(&[404, 409]),
-        Route::post(DRAIN_PATH, drain, Access::GlobalAdmin("region-drain"))
-            .summary("Drain a region")
-            .response::<RegionChanged>()
-            .path_param("name", NAME_DESCRIPTION, "r1")
-            .body::<DrainRequest>()
-            .errors(&[404, 409]),
-        Route::post(RESUME_PATH, resume, Access::GlobalAdmin("region-resume"))
-            .summary("Stop draining a region")
-            .response::<RegionChanged>()
-            .path_param("name", NAME_DESCRIPTION, "r1")
-            .errors(&[404, 409]),
-        Route::put(ROLE_PATH, set_role, Access::GlobalAdmin("region-role"))
-            .summary("Change a region's role")
-            .response::<RegionChanged>()
-            .path_param("name", NAME_DESCRIPTION, "r1")
-            .body::<RoleRequest>()
-            .errors(&[404, 409]),
+        route::<RemoveStandby, _>(remove_node),
+        route::<RemoveRegion, _>(remove),
+        route::<DrainRegion, _>(drain),
+        route::<ResumeRegion, _>(resume),
+        route::<PutRegionRole, _>(set_role),
     ]
 }
 
@@ -214,7 +178,7 @@ async fn remove(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
-    Query(Force { force }): Query<Force>,
+    Query(RemovalQuery { force }): Query<RemovalQuery>,
 ) -> ApiResult<RegionChanged> {
     let node = member_node(&api, &name)?;
     let nodes = api.metadata.view().nodes()?;

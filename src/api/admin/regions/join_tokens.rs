@@ -5,13 +5,14 @@
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
-use bytes::Bytes;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Caller, Route, active_node, node_statuses, unavailable,
+    Api, ApiError, ApiResult, Caller, Route, UnreadBody, active_node, node_statuses, route,
+    unavailable,
 };
 use crate::api::admin::regions::node::member_node;
 use crate::api::admin::regions::tolerance::tolerance;
+use crate::api::endpoints::{CancelJoins, CreateJoinToken};
 use crate::api::types::{Cancelled, JoinInvitation, JoinTokenRequest, NO_JOIN_TOKENS};
 use crate::cluster::enrollment::{new_join_token, signing_ca};
 use crate::model::proto::state::v1 as pb;
@@ -22,24 +23,10 @@ use crate::net::certs::JoinToken;
 use crate::state::machine::members::region_settings::RegionSettings;
 use crate::state::query::NodeInfo;
 
-const JOIN_TOKEN_PATH: &str = "/api/v1/regions/{name}/join-token";
-
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::post(JOIN_TOKEN_PATH, create, Access::GlobalAdmin("region-add"))
-            .summary("Create a join token for a new region or for a region's standby nodes")
-            .response::<JoinInvitation>()
-            .path_param("name", "Region name", "r9")
-            .body::<JoinTokenRequest>()
-            .errors(&[409]),
-        Route::delete(
-            JOIN_TOKEN_PATH,
-            cancel,
-            Access::GlobalAdmin("region-add-cancel"),
-        )
-        .summary("Cancel a region's pending joins and revoke its standby tokens")
-        .response::<Cancelled>()
-        .path_param("name", "Region name", "r9"),
+        route::<CreateJoinToken, _>(create),
+        route::<CancelJoins, _>(cancel),
     ]
 }
 
@@ -57,16 +44,11 @@ async fn create(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
-    body: Bytes,
+    body: UnreadBody<JoinTokenRequest>,
 ) -> ApiResult<JoinInvitation> {
     let region = name.parse::<RegionName>();
     let region = region.map_err(|error| ApiError::invalid(error, HINT))?;
-    let request = if body.is_empty() {
-        Ok(JoinTokenRequest::default())
-    } else {
-        serde_json::from_slice::<JoinTokenRequest>(&body)
-    };
-    let request = request.map_err(|error| ApiError::invalid(error, HINT))?;
+    let request = body.read_or_default(HINT).await?;
     let hours = request.hours.unwrap_or(DEFAULT_LIFETIME_HOURS);
     let expected = api.metadata.view().expected_region(&name)?;
     let chosen = request.role.or(expected.map(|it| it.role));

@@ -3,28 +3,18 @@
 use axum::Json;
 use axum::extract::Path;
 
-use crate::api::admin::call::{Access, ApiError, ApiResult, Body, Caller, Route};
+use crate::api::admin::call::{ApiError, ApiResult, Body, Caller, Route, route};
+use crate::api::endpoints::{DeleteRegionLocation, PutRegionLocation};
 use crate::api::types::{PlaceRequest, Placed};
 use crate::health::locations::{location_record, parse_location, region_location};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::topology::RegionName;
 
-const LOCATION_PATH: &str = "/api/v1/regions/{name}/place";
-
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::put(LOCATION_PATH, set, Access::GlobalAdmin("region-place"))
-            .summary("Set a region's location on the map")
-            .response::<Placed>()
-            .path_param("name", "Region name", "r1")
-            .body::<PlaceRequest>()
-            .errors(&[409]),
-        Route::delete(LOCATION_PATH, unset, Access::GlobalAdmin("region-place"))
-            .summary("Unset a region's location on the map")
-            .response::<Placed>()
-            .path_param("name", "Region name", "r1")
-            .errors(&[409]),
+        route::<PutRegionLocation, _>(set),
+        route::<DeleteRegionLocation, _>(unset),
     ]
 }
 

@@ -10,33 +10,21 @@ use std::io;
 use axum::Json;
 use axum::extract::{Path, Query, State};
 
-use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Caller, Route, gather};
+use crate::api::admin::call::{Api, ApiError, ApiResult, Caller, Route, gather, route};
 use crate::api::admin::regions::node::{unfinished_pushes, unknown_region};
 use crate::api::admin::regions::removal::{Obstacle, plan_removal};
-use crate::api::types::{Drain, Force, Region, RegionMember, Regions, Removal, Status};
+use crate::api::endpoints::{GetRegion, ListRegions, PreviewRemoval};
+use crate::api::types::{
+    Drain, Region, RegionMember, Regions, Removal, RemovalPreviewQuery, Status,
+};
 use crate::model::topology::Role;
 use crate::state::query::NodeInfo;
 
-const REGION_PATH: &str = "/api/v1/regions/{name}";
-const REMOVAL_PATH: &str = "/api/v1/regions/{name}/removal";
-const NAME_DESCRIPTION: &str = "Region name";
-
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get("/api/v1/regions", list, Access::Authenticated)
-            .summary("List regions and their pending changes")
-            .response::<Regions>(),
-        Route::get(REGION_PATH, show, Access::Authenticated)
-            .summary("Get a region")
-            .response::<RegionMember>()
-            .path_param("name", NAME_DESCRIPTION, "r1")
-            .errors(&[404]),
-        Route::get(REMOVAL_PATH, preview_removal, Access::Authenticated)
-            .summary("Preview the removal of a region")
-            .response::<Removal>()
-            .path_param("name", NAME_DESCRIPTION, "r1")
-            .query_param("force", "If `true`, preview a forced removal")
-            .errors(&[404]),
+        route::<ListRegions, _>(list),
+        route::<GetRegion, _>(show),
+        route::<PreviewRemoval, _>(preview_removal),
     ]
 }
 
@@ -90,7 +78,7 @@ async fn preview_removal(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
-    Query(Force { force }): Query<Force>,
+    Query(RemovalPreviewQuery { force }): Query<RemovalPreviewQuery>,
 ) -> ApiResult<Removal> {
     let inputs = gather(&api, caller.is_global_admin()).await?;
     let (status, nodes) = (inputs.evaluate(), api.metadata.view().nodes()?);

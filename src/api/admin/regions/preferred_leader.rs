@@ -3,34 +3,18 @@
 use axum::Json;
 use axum::extract::State;
 
-use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Route};
+use crate::api::admin::call::{Api, ApiError, ApiResult, Body, Caller, Route, route};
+use crate::api::endpoints::{DeletePreferredLeader, GetPreferredLeader, PutPreferredLeader};
 use crate::api::types::{PreferLeader, PreferredLeader};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::topology::{RegionName, Role};
 
-const PREFERRED_LEADER_PATH: &str = "/api/v1/preferred-leader";
-
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get(PREFERRED_LEADER_PATH, show, Access::Authenticated)
-            .summary("Get the preferred leader region")
-            .response::<PreferredLeader>(),
-        Route::put(
-            PREFERRED_LEADER_PATH,
-            set,
-            Access::GlobalAdmin("prefer-leader"),
-        )
-        .summary("Set the preferred leader region")
-        .response::<PreferredLeader>()
-        .body::<PreferLeader>(),
-        Route::delete(
-            PREFERRED_LEADER_PATH,
-            unset,
-            Access::GlobalAdmin("prefer-leader"),
-        )
-        .summary("Unset the preferred leader region")
-        .response::<PreferredLeader>(),
+        route::<GetPreferredLeader, _>(show),
+        route::<PutPreferredLeader, _>(set),
+        route::<DeletePreferredLeader, _>(unset),
     ]
 }
 

@@ -9,10 +9,11 @@ use axum::Json;
 use axum::extract::{Path, State};
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Caller, Route, gather, unavailable,
+    Api, ApiError, ApiResult, Caller, QueryParams, Route, gather, route, unavailable,
 };
 use crate::api::admin::regions::node::member_node;
-use crate::api::types::PrefixReclaimed;
+use crate::api::endpoints::ReclaimBlobs;
+use crate::api::types::{PrefixReclaimed, ReclaimQuery};
 use crate::audit::Outcome;
 use crate::health::StatusInputs;
 use crate::model::conditions::codes;
@@ -22,21 +23,7 @@ use crate::net::peers::PeerError;
 const ACTION: &str = "region-reclaim-blobs";
 
 pub fn routes() -> Vec<Route> {
-    vec![
-        Route::post(
-            "/api/v1/regions/{name}/reclaim",
-            run,
-            Access::GlobalAdmin(ACTION),
-        )
-        .summary("Let a region delete the blobs that another cluster wrote to its store")
-        .response::<PrefixReclaimed>()
-        .path_param("name", "Region name", "r1")
-        .query_param(
-            "delete_adopted",
-            "`true` to release blobs that the region has adopted",
-        )
-        .errors(&[404, 409]),
-    ]
+    vec![route::<ReclaimBlobs, _>(run)]
 }
 
 const PEER_TIMEOUT: Duration = Duration::from_secs(30);
@@ -46,7 +33,7 @@ async fn run(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
-    uri: axum::http::Uri,
+    query: QueryParams<ReclaimQuery>,
 ) -> ApiResult<PrefixReclaimed> {
     let node = member_node(&api, &name)?;
     if !node.keeps_blobs() {
@@ -54,10 +41,18 @@ async fn run(
         return Err(ApiError::conflict(reason, HINT));
     }
     let has_adopted = |inputs: StatusInputs| {
-        let mut all = inputs.verdict().conditions.into_iter();
-        all.any(|it| codes::ADOPTED_BLOBS.matches(&it) && it.subject == format!("region {name}"))
+        let mut conditions = inputs.verdict().conditions;
+        conditions.retain(|condition| codes::ADOPTED_BLOBS.matches(condition));
+        let members = inputs.nodes.iter();
+        let mut members = members.filter(|member| member.region == node.region);
+        members.any(|member| {
+            conditions
+                .iter()
+                .any(|condition| condition.concerns(member.id))
+        })
     };
-    if uri.query() != Some("delete_adopted=true")
+    // An invalid query is not a confirmation.
+    if !query.is_ok_and(|query| query.delete_adopted)
         && (api.metadata.view().has_foreign_blobs(node.store)?
             || has_adopted(gather(&api, true).await?))
     {

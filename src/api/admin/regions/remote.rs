@@ -4,9 +4,10 @@
 use axum::Json;
 use axum::extract::{Path, State};
 
-use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Caller, Route, gather};
+use crate::api::admin::call::{Api, ApiError, ApiResult, Caller, Route, gather, route};
 use crate::api::admin::regions::node::member_node;
 use crate::api::admin::regions::tolerance::tolerance;
+use crate::api::endpoints::{SetRemote, UnsetRemote};
 use crate::api::types::RegionChanged;
 use crate::model::policy::Prefix;
 use crate::model::proto::state::v1 as pb;
@@ -17,27 +18,10 @@ use crate::state::machine::members::node_info::REMOTE_GRACE_MS;
 use crate::state::query::NodeInfo;
 use crate::util::budget::Budget;
 
-const PATH: &str = "/api/v1/regions/{name}/remote";
 const ACTION: &str = "region-remote";
 
 pub fn routes() -> Vec<Route> {
-    let route = |route: Route, summary| {
-        route
-            .summary(summary)
-            .response::<RegionChanged>()
-            .path_param("name", "Region name", "r1")
-            .errors(&[404, 409])
-    };
-    vec![
-        route(
-            Route::put(PATH, set, Access::GlobalAdmin(ACTION)),
-            "Make a learner remote",
-        ),
-        route(
-            Route::delete(PATH, unset, Access::GlobalAdmin(ACTION)),
-            "Make a remote learner store replicas again",
-        ),
-    ]
+    vec![route::<SetRemote, _>(set), route::<UnsetRemote, _>(unset)]
 }
 
 async fn set(

@@ -5,9 +5,10 @@ use axum::Json;
 use axum::extract::{Path, State};
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Caller, Route, active_node, node_statuses,
+    Api, ApiError, ApiResult, Caller, Route, active_node, node_statuses, route,
 };
 use crate::api::admin::regions::node::{describe_drill, unknown_region};
+use crate::api::endpoints::{PrepareReplacement, PreviewReplacement};
 use crate::api::types::Replacement;
 use crate::cluster::enrollment::signing_ca;
 use crate::model::proto::state::v1 as pb;
@@ -15,26 +16,12 @@ use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::wire::Wire;
 use crate::state::machine::members::region_settings::RegionSettings;
 
-const PATH: &str = "/api/v1/regions/{name}/replacement";
 const ACTION: &str = "region-replace";
 
 pub fn routes() -> Vec<Route> {
-    let route = |route: Route, summary| {
-        route
-            .summary(summary)
-            .response::<Replacement>()
-            .path_param("name", "Region name", "r1")
-            .errors(&[404, 409])
-    };
     vec![
-        route(
-            Route::get(PATH, preview, Access::GlobalAdmin(ACTION)),
-            "Check whether a failed region can be replaced",
-        ),
-        route(
-            Route::put(PATH, prepare, Access::GlobalAdmin(ACTION)),
-            "Save the role and settings of a failed region for its replacement",
-        ),
+        route::<PreviewReplacement, _>(preview),
+        route::<PrepareReplacement, _>(prepare),
     ]
 }
 

@@ -5,34 +5,18 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::{Path, Query, State};
 
-use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Route, unavailable};
+use crate::api::admin::call::{Api, ApiError, ApiResult, Body, Caller, Route, route, unavailable};
 use crate::api::admin::regions::node::member_node;
-use crate::api::types::{Force, StoreRequest};
+use crate::api::endpoints::MoveBlobs;
+use crate::api::types::{StoreQuery, StoreRequest};
 use crate::audit::Outcome;
 use crate::model::proto::peer::v1::MoveBlobsRequest;
 use crate::net::peers::PeerError;
 
-const STORE_PATH: &str = "/api/v1/regions/{name}/store";
-
 const ACTION: &str = "region-move-blobs";
 
 pub fn routes() -> Vec<Route> {
-    vec![
-        Route::put(STORE_PATH, set, Access::GlobalAdmin(ACTION))
-            .summary(
-                "Move a region's blobs to object storage or local disk without downtime, or \
-                 cancel a move by naming its source",
-            )
-            .response::<StoreRequest>()
-            .path_param("name", "Region name", "r1")
-            .query_param(
-                "force",
-                "If `true`, finish a move to disk even if blobs are missing from the bucket or \
-                 corrupt",
-            )
-            .body::<StoreRequest>()
-            .errors(&[404, 409]),
-    ]
+    vec![route::<MoveBlobs, _>(set)]
 }
 
 /// The target node checks the bucket before it responds.
@@ -44,7 +28,7 @@ async fn set(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
-    Query(Force { force }): Query<Force>,
+    Query(StoreQuery { force }): Query<StoreQuery>,
     Body(request): Body<StoreRequest>,
 ) -> ApiResult<StoreRequest> {
     let node = member_node(&api, &name)?;
