@@ -1,15 +1,18 @@
-//! The logic that runs in the Kubernetes clusters that pull from the registry: it lists their images,
-//! and routes the pulls of their nodes. The commands are in `cli/kubernetes/`.
+//! The programs that run in Kubernetes clusters: the [`reporter`], the node [`installer`], the
+//! [`credential_provider`], the refresher of [`pull_secrets`] and the [`rollout_hook`].
+//!
+//! `cli/kubernetes/` parses their arguments, and gives them a [`connector::Connector`].
 
-pub mod api_server;
+pub mod connector;
+pub mod credential_provider;
 pub mod failover;
 pub mod host;
 pub mod hosts_file;
-pub mod lease;
-pub mod listing;
-pub mod listing_file;
+pub mod installer;
+pub mod kubernetes;
 pub mod node_files;
 pub mod observation;
 pub mod paths;
-pub mod running;
-pub mod survey;
+pub mod pull_secrets;
+pub mod reporter;
+pub mod rollout_hook;

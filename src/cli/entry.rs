@@ -6,10 +6,10 @@ use std::process::ExitCode;
 use clap::FromArgMatches;
 use clap::error::{ContextKind, ContextValue, ErrorKind};
 
+use crate::agent::rollout_hook;
 use crate::cli::command::{Cli, block_on_current_thread, command_tree, run};
 use crate::cli::connection::Connection;
 use crate::cli::dev;
-use crate::cli::kubernetes::rollout_hook;
 use crate::cli::names::{self, CommandLine};
 use crate::cli::output::{Format, report};
 use crate::client::Failure;
@@ -34,9 +34,9 @@ pub fn main() -> ExitCode {
     let format = cli.output;
     let result = match std::env::var(rollout_hook::VARIABLE) {
         // A variable selects the hook, because an older image would reject an unknown command.
-        Ok(release) => {
-            block_on_current_thread(Box::pin(rollout_hook::run(release, cli.connection)))
-        }
+        Ok(release) => block_on_current_thread(Box::pin(async move {
+            rollout_hook::run(release, &cli.connection).await
+        })),
         Err(_) => match std::env::var(rollout_hook::guard::VARIABLE) {
             Ok(members) => block_on_current_thread(Box::pin(rollout_hook::guard::run(members)))
                 .and_then(|()| run(cli)),

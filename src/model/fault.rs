@@ -23,7 +23,7 @@ faults! {
     // A cached image that lacks content is reported as complete.
     ReportsHollowImagesAsComplete: "jobs::retention::lifecycle_tests::sequence::needed_images_stay_pullable_and_deleted_images_restorable",
     // A region changes its release without a turn, because it is down for a moment.
-    EvictionSkipsTurn: "cli::kubernetes::rollout_hook::model_tests::rollouts_stop_at_most_one_region_and_good_commits_complete",
+    EvictionSkipsTurn: "agent::rollout_hook::model_tests::rollouts_stop_at_most_one_region_and_good_commits_complete",
     AcknowledgesBeforeSync: "db::wal::group_commit::tests::callback_runs_after_later_sync",
     // A receipt is a node's promise, valid until it expires or the node restarts, that it has
     // synced a blob and will keep it. The file is "pinned" against deletion meanwhile.

@@ -2,7 +2,7 @@
 
 use serde::Serialize;
 
-use crate::api::types::{Coverage, Report, Reports, Upstream};
+use crate::api::types::{Coverage, Report, ReportedProblem, Reports, Upstream};
 use crate::cli::output;
 use crate::util::terminal::escape_line;
 
@@ -102,8 +102,9 @@ impl UpstreamRisk {
         // Coverage has only the images that have run. The problems also include those of workloads
         // that have not.
         for it in all.problems {
-            if upstream.prefix.is_empty() && it.problem == "not cached"
-                || it.image.starts_with(&format!("{}/", upstream.prefix)) && it.problem != "cold"
+            if upstream.prefix.is_empty() && it.problem == ReportedProblem::NOT_CACHED
+                || it.image.starts_with(&format!("{}/", upstream.prefix))
+                    && it.problem != ReportedProblem::COLD
             {
                 images.extend(it.clusters.into_iter().map(|cluster| ImageAtRisk {
                     image: it.image.clone(),

@@ -1,24 +1,13 @@
-//! `roadstead credential-provider`: the kubelet's image credential provider. It returns the Pod's
-//! service account token as the password, and contacts nothing.
-//!
-//! The kubelet logs what a provider writes to stderr, so no error may quote the request.
-
-use std::io::Read;
-
-use serde::Deserialize;
-use serde_json::{Value, json};
+//! `roadstead credential-provider`: the kubelet's image credential provider, and the commands that set
+//! it up or replace it.
 
 use crate::agent::host::Host;
-use crate::auth::{CI_USERNAME, unverified_claims};
+use crate::agent::{credential_provider, pull_secrets};
 use crate::cli::connection::Connection;
-use crate::cli::kubernetes::setup::{self, PROVIDER_API};
-use crate::cli::kubernetes::{install, pull_secrets};
-use crate::cli::output;
-use crate::cli::output::Format;
+use crate::cli::kubernetes::{install, setup};
+use crate::cli::output::{self, Format};
 use crate::client::Failure;
-
-const MAX_REQUEST_BYTES: u64 = 1 << 20;
-const MAX_CACHE_SECONDS: u64 = 300;
+use crate::model::validation::check_name;
 
 #[derive(Debug, clap::Args)]
 #[command(args_conflicts_with_subcommands = true, subcommand_negates_reqs = true)]
@@ -52,120 +41,27 @@ enum Command {
     #[command(
         after_help = "Examples:\n  roadstead credential-provider refresh --namespace shop --host registry.example.com"
     )]
-    Refresh(pull_secrets::Args),
+    Refresh(RefreshArgs),
 }
 
-#[derive(Deserialize)]
-#[serde(rename_all = "camelCase")]
-struct Request {
-    api_version: String,
-    image: String,
-    #[serde(default)]
-    service_account_token: String,
+#[derive(Debug, clap::Args)]
+struct RefreshArgs {
+    /// Refresh the secret of these namespaces (comma-separated)
+    #[arg(long, required = true, value_delimiter = ',', value_name = "NAME", value_parser = |name: &str| check_name(name).map(|()| name.to_owned()))]
+    namespace: Vec<String>,
+    /// Use the secret for this host (repeatable). The first is the audience of the tokens
+    #[arg(long = "host", value_name = "HOST", required = true)]
+    hosts: Vec<Host>,
 }
 
 pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(), Failure> {
     match args.command {
         Some(Command::Setup(args)) => setup::run(&args, format),
-        Some(Command::Install(args)) => install::run(&args, &connection).await,
-        Some(Command::Refresh(args)) => pull_secrets::run(&args, connection.open()?).await,
-        None => {
-            let mut request = Vec::new();
-            let read = std::io::stdin()
-                .take(MAX_REQUEST_BYTES)
-                .read_to_end(&mut request);
-            read.map_err(|error| Failure::failed("read the request", &error))?;
-            let now_s = jiff::Timestamp::now().as_second().cast_unsigned();
-            output::json(&respond(&args.hosts, &request, now_s)?)
+        Some(Command::Install(args)) => install::run(args, &connection).await,
+        Some(Command::Refresh(RefreshArgs { namespace, hosts })) => {
+            pull_secrets::run(connection.open()?, &hosts, &namespace).await?;
+            output::print(&format!("refreshed {} secret(s)\n", namespace.len()))
         }
-    }
-}
-
-fn respond(hosts: &[Host], request: &[u8], now_s: u64) -> Result<Value, Failure> {
-    let hint = "configure the kubelet as `roadstead credential-provider setup` prints it";
-    let request = serde_json::from_slice::<Request>(request).ok();
-    let Some(request) = request.filter(|request| request.api_version == PROVIDER_API) else {
-        let message = format!("stdin is not a CredentialProviderRequest of {PROVIDER_API}");
-        return Err(Failure::refused(message, hint));
-    };
-    let (token, mut auth) = (&request.service_account_token, json!({}));
-    if let Some(host) = hosts.iter().find(|host| host.serves(&request.image)) {
-        if token.is_empty() {
-            let message = "the request has no service account token, which needs `tokenAttributes` and Kubernetes 1.34 or later";
-            return Err(Failure::refused(message, hint));
-        }
-        for host in host.spellings() {
-            auth[host] = json!({"username": CI_USERNAME, "password": token});
-        }
-    }
-    // The other half of the token's lifetime is left for the pull.
-    let expires_s = unverified_claims(token).and_then(|claims| claims["exp"].as_u64());
-    let seconds = (expires_s.unwrap_or(0).saturating_sub(now_s) / 2).min(MAX_CACHE_SECONDS);
-    Ok(json!({
-        "apiVersion": PROVIDER_API,
-        "kind": "CredentialProviderResponse",
-        "cacheKeyType": "Registry",
-        "cacheDuration": format!("{seconds}s"),
-        "auth": auth,
-    }))
-}
-
-#[cfg(test)]
-mod tests {
-    use jsonwebtoken::{EncodingKey, Header};
-
-    use super::*;
-
-    fn call(image: &str, token: impl Into<Value>) -> Result<Value, Failure> {
-        let request = json!({"apiVersion": PROVIDER_API, "image": image, "serviceAccountToken": token.into()});
-        respond(
-            &["a.example".parse().unwrap()],
-            request.to_string().as_bytes(),
-            1000,
-        )
-    }
-
-    #[test]
-    fn returns_the_token_only_for_listed_hosts_and_for_less_than_its_lifetime() {
-        let token = |exp: u64| {
-            jsonwebtoken::encode(
-                &Header::default(),
-                &json!({"exp": exp}),
-                &EncodingKey::from_secret(b"k").unwrap(),
-            )
-            .unwrap()
-        };
-        for (exp, duration) in [(900, "0s"), (1100, "50s"), (9000, "300s")] {
-            let response = call("A.example/app:v1", token(exp)).unwrap();
-            assert_eq!(
-                response["auth"],
-                json!({"a.example": {"username": "oidc", "password": token(exp)}})
-            );
-            assert_eq!(response["cacheDuration"], duration);
-        }
-        for image in [
-            "a.example:444/app",
-            "a.example.org/app",
-            "b.example/a.example/app",
-            "a.example",
-            "app",
-        ] {
-            assert_eq!(
-                call(image, token(9000)).unwrap()["auth"],
-                json!({}),
-                "{image}"
-            );
-        }
-    }
-
-    #[test]
-    fn errors_do_not_quote_the_request() {
-        let failure = respond(&[], br#""secret""#, 0).unwrap_err();
-        assert!(
-            !failure.message().contains("secret"),
-            "{}",
-            failure.message()
-        );
-        assert!(call("a.example/app", "").is_err());
+        None => output::json(&credential_provider::run(&args.hosts, std::io::stdin())?),
     }
 }

@@ -1,36 +1,25 @@
 //! `roadstead in-use`: reports the images that a Kubernetes cluster uses, and lists the reports.
 
-use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
+use std::io::BufReader;
+use std::path::PathBuf;
 use std::time::Duration;
 
-use reqwest::Method;
-
-use crate::agent::api_server::{ApiServer, parse_resource};
-use crate::agent::listing::Listing;
-use crate::agent::listing_file;
-use crate::api::types::{
-    MAX_REPORT_REFERENCES, NewReport, Report, ReportChange, Reports, RunningReport,
-};
+use crate::agent::kubernetes::api_server::parse_resource;
+use crate::agent::reporter::{NodeDeclarations, Reporter, Source, WRITE_TIMEOUT};
+use crate::api::endpoints::{DeleteReport, ListReports};
+use crate::api::types::{Report, ReportChange, Reports, ReportsQuery};
 use crate::cli::connection::{Connection, normalize_server_url};
-use crate::cli::kubernetes::node_setup::NodeArgs;
 use crate::cli::kubernetes::{coverage, paths};
 use crate::cli::output::Format;
 use crate::cli::{input, output};
 use crate::client::{Client, Credential, Failure};
-use crate::model::node_survey::Files;
-use crate::model::running::MAX_RUNNING_IMAGES;
 use crate::model::topology::RegionName;
 use crate::model::validation::check_report_name;
 use crate::util::input_file;
 use crate::util::terminal::escape_line;
 
-const PATH: &str = "/api/v1/in-use";
 const MAX_FILE_MIB: u64 = 1024;
-/// A new report takes one log entry for every few hundred images.
-const WRITE_TIMEOUT: Duration = Duration::from_secs(240);
 const MAX_IGNORED_LINES: usize = 20;
-const UNCHANGED: &str = "the previous report is unchanged";
 
 fn report_name(text: &str) -> Result<String, String> {
     check_report_name(text).map(|()| text.to_owned())
@@ -107,6 +96,35 @@ pub struct ReportArgs {
     oidc_token_file: Option<PathBuf>,
 }
 
+#[derive(Debug, clap::Args)]
+struct NodeArgs {
+    /// Declare whether the nodes fail over to every `--server`. Without this, the fallback is unknown
+    #[arg(long, env = "ROADSTEAD_NODE_FAILOVER", value_name = "BOOL")]
+    node_failover: Option<bool>,
+    /// Declare that the nodes also try every `--server` for images of these registries (comma-separated)
+    #[arg(
+        long,
+        env = "ROADSTEAD_NODE_MIRRORS",
+        value_delimiter = ',',
+        value_name = "HOST",
+        requires = "node_failover"
+    )]
+    mirror: Vec<String>,
+    /// Declare that this command connects from the same address as the nodes, so that network rules can be judged by it
+    #[arg(long, env = "ROADSTEAD_NODE_NETWORK", requires = "node_failover")]
+    node_network: bool,
+    /// Inside a Pod, check the refreshed pull secret of these namespaces (comma-separated)
+    #[arg(
+        long,
+        env = "ROADSTEAD_PULL_SECRETS",
+        value_delimiter = ',',
+        value_name = "NAME",
+        requires = "node_failover",
+        conflicts_with = "file"
+    )]
+    pull_secrets: Vec<String>,
+}
+
 pub async fn run(command: Command, connection: Connection, format: Format) -> Result<(), Failure> {
     let client = connection.clone().open()?;
     match command {
@@ -117,7 +135,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             format.show(&list(&client, name.as_deref()).await?, render_reports)
         }
         Command::Remove { name, yes } => {
-            let found: Reports = client.get(&format!("{PATH}?name={name}")).await?;
+            let found = client.send(page_request(Some(&name), None)).await?;
             if format == Format::Table && !found.reports.is_empty() {
                 output::print(&render_table(&found.reports))?;
             }
@@ -128,11 +146,8 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             )? {
                 return Ok(());
             }
-            let path = format!("{PATH}/{name}");
-            let change: ReportChange = client
-                .with_timeout(WRITE_TIMEOUT)
-                .call(Method::DELETE, &path)
-                .await?;
+            let request = DeleteReport { name: name.clone() };
+            let change = client.with_timeout(WRITE_TIMEOUT).send(request).await?;
             format.show(&change, |change| {
                 format!(
                     "{name}: removed; {} reference(s) are no longer protected, and automatic \
@@ -144,52 +159,6 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
     }
 }
 
-fn read_listing(path: &Path) -> Result<Listing, Failure> {
-    let text = input_file::decoded(input::open_file_or_stdin(path, MAX_FILE_MIB)?, MAX_FILE_MIB);
-    listing_file::read(std::io::BufReader::new(text)).map_err(|reason| {
-        Failure::refused(
-            format!("cannot report {}: {reason}", path.display()),
-            format!(
-                "{UNCHANGED}; pass the output of `kubectl get … -o json`, or one image reference \
-                 per line"
-            ),
-        )
-    })
-}
-
-async fn list_cluster(extra: &[String]) -> Result<(Listing, Option<ApiServer>), Failure> {
-    let failure = |message: String| Failure::other(message, UNCHANGED);
-    let Some(server) = ApiServer::in_cluster().map_err(failure)? else {
-        return Err(Failure::refused(
-            "cannot list the images, because this command is not running in a Kubernetes Pod",
-            "pass the output of `kubectl get … -o json` with `-f FILE`",
-        ));
-    };
-    Ok((server.list(extra).await.map_err(failure)?, Some(server)))
-}
-
-/// `room` is the number of uncertain references that fit into the report.
-fn warn_about_omissions(listing: &Listing, room: usize) {
-    let kinds = listing.ignored_kinds().join(", ");
-    if !kinds.is_empty() {
-        eprintln!(
-            "no images were found in these kinds: {}",
-            escape_line(&kinds)
-        );
-    }
-    for gap in &listing.gaps {
-        eprintln!(
-            "warning: {}; the report releases no image, and becomes overdue",
-            escape_line(gap)
-        );
-    }
-    if listing.possible_images.len() > room {
-        eprintln!(
-            "warning: the report is full, so some image IDs and references outside containers were left out; split the listing"
-        );
-    }
-}
-
 async fn report(
     args: ReportArgs,
     mut client: Client,
@@ -197,120 +166,54 @@ async fn report(
 ) -> Result<ReportChange, Failure> {
     let hosts = args.host.iter().map(|host| normalize_server_url(host));
     let hosts: Vec<String> = hosts.collect::<Result<_, _>>()?;
-    let (listing, kubernetes) = match &args.file {
-        Some(path) => (read_listing(path)?, None),
-        None => list_cluster(&args.resource).await?,
+    let source = match &args.file {
+        Some(path) => {
+            let file = input::open_file_or_stdin(path, MAX_FILE_MIB)?;
+            Source::file(
+                path,
+                BufReader::new(input_file::decoded(file, MAX_FILE_MIB)),
+            )?
+        }
+        None => Source::cluster(&args.resource).await?,
     };
-    let count = listing.images.len();
-    if count > MAX_REPORT_REFERENCES {
-        return Err(Failure::refused(
-            format!("the listing has {count} references, but the limit is {MAX_REPORT_REFERENCES}"),
-            format!("{UNCHANGED}; split the listing into several reports"),
-        ));
-    }
     if let Some(path) = &args.oidc_token_file {
         client = client.with_credential(Credential::User {
             name: crate::auth::CI_USERNAME.to_owned(),
             password: input::read_file(path)?.trim().into(),
         });
     }
-    let room = MAX_REPORT_REFERENCES - count;
-    warn_about_omissions(&listing, room);
-    let query = if listing.gaps.is_empty() {
-        ""
-    } else {
-        "?partial=true"
-    };
-    let nodes = args
-        .nodes
-        .describe(kubernetes.as_ref(), (&client, connection), &hosts, &listing)
-        .await;
-    let files = |named: &BTreeSet<String>| nodes.as_ref().map_or(Files::Read, |it| it.files(named));
-    let mut idle = listing
-        .containers
-        .idle(&listing.idle_workloads, files(&BTreeSet::new()));
-    idle.truncate(MAX_RUNNING_IMAGES);
-    let running = RunningReport {
-        images: listing.containers.running(&listing.images, files),
-        idle,
-        addresses: [client.servers(), &hosts].concat(),
-    };
-    let report = NewReport {
-        images: listing.images,
-        possible_images: listing
-            .possible_images
-            .into_iter()
-            .chain(listing.guesses)
-            .take(room)
-            .collect(),
-        warm_regions: args.warm.iter().map(RegionName::to_string).collect(),
-        overdue_after_seconds: Some(args.overdue_after.as_secs()),
-        grace_seconds: args.grace.map(|grace| grace.as_secs()),
-        // A listing from the API is known to be complete.
-        allow_shrink: args.allow_shrink || args.file.is_none(),
-    };
-    let (client, path) = (
-        client.with_timeout(WRITE_TIMEOUT),
-        format!("{PATH}/{}", args.name),
-    );
-    // A report can be repeated safely, so an unknown outcome or a partitioned region need not end it.
-    let mut failure = Failure::no_server("no server is configured", "set `--server`");
-    for server in paths::responsive_first(&client).await {
-        let receiver = client.filter_servers(|other| other == server);
-        let mut result: Result<ReportChange, Failure> = receiver
-            .send(Method::PUT, &format!("{path}{query}"), &report)
-            .await;
-        if result.as_ref().is_ok_and(|change| change.accepts_running) {
-            result = receiver
-                .send::<ReportChange>(Method::PUT, &format!("{path}/running"), &running)
-                .await
-                .and(result);
-        }
-        let plan = result.as_mut().ok().and_then(|change| change.probe.take());
+    let reporter = Reporter {
+        name: args.name,
+        client,
+        connector: connection,
+        hosts,
         // A node's socket is no path of a Kubernetes cluster.
-        if connection.data_dir.is_none()
-            && (plan.is_some() || result.as_ref().is_ok_and(|change| change.accepts_running))
-        {
-            let check = async {
-                let prober = client
-                    .clone()
-                    .with_aliases(&hosts)
-                    .with_http(connection.runtime_http()?);
-                paths::check(
-                    &prober,
-                    &hosts,
-                    plan.as_ref(),
-                    nodes.as_ref(),
-                    &receiver,
-                    &format!("{path}/paths"),
-                )
-                .await
-            };
-            if let Err(failure) = check.await {
-                eprintln!(
-                    "warning: failed to record the failover paths: {}",
-                    escape_line(failure.message())
-                );
-            }
-        }
-        match result {
-            Ok(change) => return Ok(change),
-            // The address may belong to another registry, or a network rule may apply only to it.
-            Err(latest) if !failure.is_refused() => failure = latest,
-            Err(_) => {}
-        }
+        tests_paths: connection.data_dir.is_none(),
+        nodes: NodeDeclarations {
+            fails_over: args.nodes.node_failover,
+            mirrors: args.nodes.mirror,
+            shares_network: args.nodes.node_network,
+            pull_secrets: args.nodes.pull_secrets,
+        },
+        warm_regions: args.warm,
+        overdue_after: args.overdue_after,
+        grace: args.grace,
+        allow_shrink: args.allow_shrink,
+    };
+    reporter.run(source).await
+}
+
+fn page_request(name: Option<&str>, last: Option<String>) -> ListReports {
+    let name = name.map(str::to_owned);
+    ListReports {
+        query: ReportsQuery { name, last },
     }
-    Err(failure)
 }
 
 pub(in crate::cli) async fn list(client: &Client, name: Option<&str>) -> Result<Reports, Failure> {
-    let path = format!(
-        "{PATH}?{}",
-        name.map_or(String::new(), |name| format!("name={name}&"))
-    );
-    let mut all: Reports = client.get(&path).await?;
+    let mut all = client.send(page_request(name, None)).await?;
     while let Some(last) = all.last.take() {
-        let page: Reports = client.get(&format!("{path}last={last}")).await?;
+        let page = client.send(page_request(name, Some(last))).await?;
         all.problems.extend(page.problems);
         all.staleness_ms = all.staleness_ms.max(page.staleness_ms);
         all.last = page.last;

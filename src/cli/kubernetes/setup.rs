@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use serde_json::json;
 
+use crate::agent::credential_provider::{PROVIDER_API, PROVIDER_NAME};
 use crate::agent::host::Host;
 use crate::cli::output;
 use crate::cli::output::{Format, quoted};
@@ -12,9 +13,6 @@ use crate::model::access::AccountName;
 use crate::model::oci::RepositoryName;
 use crate::model::validation::check_report_name;
 
-pub const PROVIDER_API: &str = "credentialprovider.kubelet.k8s.io/v1";
-/// The name of the provider in the kubelet's configuration, which is also that of its executable.
-pub const PROVIDER_NAME: &str = "roadstead";
 /// The service account that the chart for consuming clusters creates, in the documented namespace.
 const REPORTER: &str = "system:serviceaccount:roadstead-agent:roadstead-reporter";
 

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use reqwest::Method;
 use serde_json::{Value, json};
 
-use crate::agent::api_server::ApiServer;
+use crate::agent::kubernetes::api_server::ApiServer;
+use crate::agent::kubernetes::running::items;
 use crate::agent::observation::Observation;
-use crate::agent::running::items;
 
 /// The environment variables with the name and the UID of the installer's Pod.
 const POD_VARIABLES: [&str; 2] = ["CHART_POD_NAME", "CHART_POD_UID"];

@@ -7,16 +7,15 @@ use futures_util::future::join_all;
 use reqwest::Method;
 use serde_json::Value;
 
-use crate::agent::api_server::ApiServer;
-use crate::api::types::StatusReport;
-use crate::cli::connection::Connection;
-use crate::cli::kubernetes::rollout_hook::rule::{Cluster, Release, Workload};
+use crate::agent::connector::Connector;
+use crate::agent::kubernetes::api_server::ApiServer;
+use crate::agent::rollout_hook::rule::{Cluster, Release, Workload};
+use crate::api::endpoints::{GetMaintenance, GetStatus};
 use crate::client::{Client, Failure};
 use crate::model::rollout::{Endpoint, NodeReport};
 use crate::model::timestamp;
 use crate::util::http_client;
 
-pub const MAINTENANCE: &str = "/api/v1/maintenance";
 const REGISTRY_PORT: u16 = 5000;
 const OPS_PORT: u16 = 5020;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
@@ -113,23 +112,21 @@ pub async fn nodes(members: &str) -> anyhow::Result<Vec<NodeReport>> {
 /// new values, so it may not exist yet. The running nodes' addresses are the fallback.
 pub async fn cluster(
     release: &Release,
-    connection: &Connection,
+    connector: &dyn Connector,
     nodes: &[NodeReport],
 ) -> anyhow::Result<(Cluster, Client)> {
-    let read = async |server: Vec<String>| {
-        let mut connection = connection.clone();
-        connection.server = server;
-        let client = connection.open()?.with_timeout(REQUEST_TIMEOUT);
-        let report: StatusReport = client.get("/api/v1/status").await?;
+    let read = async |client: Result<Client, Failure>| {
+        let client = client?.with_timeout(REQUEST_TIMEOUT);
+        let report = client.send(GetStatus {}).await?;
         let cluster = Cluster {
             has_leader: report.status.leader.is_some(),
             regions: report.status.regions,
             rollouts: report.rollouts,
-            maintenance: client.get(MAINTENANCE).await?,
+            maintenance: client.send(GetMaintenance {}).await?,
         };
         Ok::<_, Failure>((cluster, client))
     };
-    let result = read(connection.server.clone()).await;
+    let result = read(connector.client()).await;
     let (Err(_), Some(node)) = (&result, nodes.first()) else {
         return result.map_err(reason);
     };
@@ -145,16 +142,19 @@ pub async fn cluster(
     if servers.is_empty() {
         return result.map_err(reason);
     }
-    read(servers).await.or(result).map_err(reason)
+    read(connector.client_for(servers))
+        .await
+        .or(result)
+        .map_err(reason)
 }
 
 /// Fails unless every other data region serves pulls at its own URL.
 pub async fn check_others_serve(
     region: &str,
-    connection: &Connection,
+    connector: &dyn Connector,
     node: &NodeReport,
 ) -> anyhow::Result<()> {
-    let http = connection.runtime_http().map_err(reason)?;
+    let http = connector.runtime_http().map_err(reason)?;
     ensure!(
         node.regions.contains_key(region),
         "the regions are not known yet"

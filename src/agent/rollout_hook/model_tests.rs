@@ -1,11 +1,9 @@
 //! A seeded model of three regions under a GitOps tool. The hooks use the real rules, and the nodes
 //! the real verifier. Kubernetes, the network and the order of the hook's calls are simulated.
 
+use crate::agent::rollout_hook::rule::{self, Cluster, History, Release, TurnSeconds, Workload};
 use crate::api::admin::sample_status;
 use crate::api::types::{Maintenance, ObjectStorage, Region, State, StoreOperation, StoreState};
-use crate::cli::kubernetes::rollout_hook::rule::{
-    self, Cluster, History, Release, TurnSeconds, Workload,
-};
 use crate::model::rollout::{self, Endpoint, NodeReport, Phase, Turn, Verifier};
 use crate::model::rollout_checks::{Check, Outcome};
 

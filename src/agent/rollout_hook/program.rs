@@ -4,16 +4,14 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use anyhow::{Context, bail, ensure};
-use reqwest::Method;
-use serde_json::Value;
 use tokio::time::{Instant, sleep};
 
-use crate::api::types::{Maintenance, MaintenanceRequest};
-use crate::cli::connection::Connection;
-use crate::cli::kubernetes::rollout_hook::facts::{self, MAINTENANCE, reason};
-use crate::cli::kubernetes::rollout_hook::rule::{self, Cluster, History, Release, TurnSeconds};
-use crate::cli::output::{self};
-use crate::client::{Client, Failure};
+use crate::agent::connector::Connector;
+use crate::agent::rollout_hook::facts::{self, reason};
+use crate::agent::rollout_hook::rule::{self, Cluster, History, Release, TurnSeconds};
+use crate::api::endpoints::{EndMaintenance, StartMaintenance};
+use crate::api::types::{EndMaintenanceQuery, Maintenance, MaintenanceRequest, TurnQuery};
+use crate::client::{Client, Failure, print};
 use crate::model::rollout::{Endpoint, NodeReport, turn_revision};
 use crate::util::clock::wall_ms;
 use crate::util::terminal::escape_line;
@@ -33,15 +31,15 @@ enum Outcome {
     WrongRegion(String),
 }
 
-struct Hook {
+struct Hook<'a> {
     release: Release,
-    connection: Connection,
+    connector: &'a dyn Connector,
     history: History,
     /// The value of `restarts.skipTurn` that would cover this change.
     skip_value: String,
 }
 
-impl Hook {
+impl Hook<'_> {
     /// Makes one attempt to get the turn. An error is a reason to wait and try again.
     async fn attempt(&mut self) -> anyhow::Result<Outcome> {
         let (release, region) = (&self.release, &self.release.region);
@@ -131,12 +129,12 @@ impl Hook {
     }
 
     async fn cluster(&self, nodes: &[NodeReport]) -> anyhow::Result<(Cluster, Client)> {
-        facts::cluster(&self.release, &self.connection, nodes).await
+        facts::cluster(&self.release, self.connector, nodes).await
     }
 
     /// Fails unless the other regions serve pulls and this region's time slot is open.
     async fn check_slot(&self, node: &NodeReport) -> anyhow::Result<()> {
-        facts::check_others_serve(&self.release.region, &self.connection, node).await?;
+        facts::check_others_serve(&self.release.region, self.connector, node).await?;
         let minutes =
             rule::seconds_until_slot(&self.release.region, node, wall_ms() / 1000).div_ceil(60);
         ensure!(
@@ -166,34 +164,34 @@ impl Hook {
                 Some(own)
             }
             _ => {
-                let path = format!(
-                    "{MAINTENANCE}?turn={}&drain={restarts}",
-                    self.release.revision()
-                );
-                let request = MaintenanceRequest {
-                    region: region.clone(),
-                    seconds: Some(length),
+                let request = StartMaintenance {
+                    query: TurnQuery {
+                        turn: Some(self.release.revision()),
+                        drain: Some(restarts),
+                    },
+                    body: MaintenanceRequest {
+                        region: region.clone(),
+                        seconds: Some(length),
+                    },
                 };
-                client
-                    .send(Method::PUT, &path, &request)
-                    .await
-                    .map_err(reason)?
+                let started = client.send(request).await.map_err(reason)?;
+                started.map(|started| started.value)
             }
         };
         if nodes
             .iter()
             .any(|it| it.lacks_url && it.regions.get(region) != Some(&Endpoint::Witness))
         {
-            output::print(
+            print(
                 "warning: the nodes cannot reach the region's own external URL, so a broken route \
                  will not stop this rollout\n",
             )
             .map_err(reason)?;
         }
         for check in BTreeSet::from_iter(nodes.iter().flat_map(|it| &it.rollout.not_tested)) {
-            output::print(&format!("not tested: {}\n", escape_line(check))).map_err(reason)?;
+            print(&format!("not tested: {}\n", escape_line(check))).map_err(reason)?;
         }
-        output::print(&format!("waiting: the change starts in {wait} s\n")).map_err(reason)?;
+        print(&format!("waiting: the change starts in {wait} s\n")).map_err(reason)?;
         sleep(Duration::from_secs(wait)).await;
         let (cluster, client) = self.cluster(nodes).await?;
         let is_held = held
@@ -217,10 +215,11 @@ impl Hook {
         if let Some(Maintenance { id, .. }) = &cluster.maintenance
             && turn_revision(id, &self.release.region).is_some_and(is_obsolete)
         {
+            let query = EndMaintenanceQuery {
+                id: Some(id.clone()),
+            };
             // A failure is ignored, because the turn then expires by itself.
-            let _ = client
-                .call::<Value>(Method::DELETE, &format!("{MAINTENANCE}?id={id}"))
-                .await;
+            let _ = client.send(EndMaintenance { query }).await;
         }
     }
 }
@@ -257,25 +256,25 @@ fn wrong_region(release: &Release, actual: &str) -> Failure {
 }
 
 /// Runs the hook. Success tells Helm to apply `release` to this region.
-pub async fn run(release: String, connection: Connection) -> Result<(), Failure> {
+pub async fn run(release: String, connector: &dyn Connector) -> Result<(), Failure> {
     let release: Release = serde_json::from_str(&release)
         .map_err(|error| Failure::failed(&format!("parse {VARIABLE}"), &error))?;
     let mut hook = Hook {
         history: History::new(wall_ms() / 1000),
         skip_value: rule::skip_value(&release, None, &[]),
         release,
-        connection,
+        connector,
     };
     let (deadline, mut last) = (Instant::now() + MAX_WAIT, String::new());
     let (reason, next_step) = loop {
         let obstacle = match hook.attempt().await {
-            Ok(Outcome::Proceed(result)) => return output::print(&format!("done: {result}\n")),
+            Ok(Outcome::Proceed(result)) => return print(&format!("done: {result}\n")),
             Ok(Outcome::Refuse(reason, next_step)) => break (reason, next_step),
             Ok(Outcome::WrongRegion(actual)) => return Err(wrong_region(&hook.release, &actual)),
             Err(obstacle) => format!("{obstacle:#}"),
         };
         if obstacle != last {
-            output::print(&format!("waiting: {}\n", escape_line(&obstacle)))?;
+            print(&format!("waiting: {}\n", escape_line(&obstacle)))?;
         }
         last = obstacle;
         sleep(POLL_INTERVAL).await;

@@ -8,7 +8,7 @@ use std::io::{self, BufRead, Read};
 use serde::de::{DeserializeSeed, Deserializer, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Value};
 
-use crate::agent::listing::Listing;
+use crate::agent::kubernetes::listing::Listing;
 use crate::util::input_file::MAX_MIB;
 
 /// Bounds the memory for a list of references. A report may have far fewer.

@@ -3,7 +3,7 @@
 //! In shared values, that change would restart all regions together. The guard is part of the hook
 //! that checks the configuration, and needs no access to the Kubernetes API.
 
-use crate::cli::kubernetes::rollout_hook::facts;
+use crate::agent::rollout_hook::facts;
 use crate::client::Failure;
 
 /// The environment variable that names the region's headless Service. The chart sets it if

@@ -8,8 +8,8 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use serde_json::{Value, json};
 
-use crate::agent::running::{Containers, items};
-use crate::agent::survey::Inventory;
+use crate::agent::kubernetes::running::{Containers, items};
+use crate::agent::kubernetes::survey::Inventory;
 use crate::model::oci::Digest;
 use crate::transfer::{ImagePath, split_host};
 
@@ -276,7 +276,7 @@ mod tests {
     use super::*;
 
     fn parse(text: &str) -> Result<Listing, String> {
-        crate::agent::listing_file::read(text.as_bytes())
+        crate::agent::kubernetes::listing_file::read(text.as_bytes())
     }
 
     #[test]

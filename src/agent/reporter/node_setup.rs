@@ -1,4 +1,4 @@
-//! Describes for `in-use report` how the cluster's nodes pull: their addresses and their pull secrets.
+//! Describes how the cluster's nodes pull: their addresses and their pull secrets.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,17 +8,16 @@ use futures_util::{StreamExt, stream};
 use reqwest::Method;
 use serde_json::Value;
 
-use crate::agent::api_server::ApiServer;
-use crate::agent::lease;
-use crate::agent::listing::{Listing, PULL_SECRET};
+use crate::agent::connector::Connector;
+use crate::agent::kubernetes::api_server::ApiServer;
+use crate::agent::kubernetes::lease;
+use crate::agent::kubernetes::listing::{Listing, PULL_SECRET};
+use crate::agent::kubernetes::survey::Nodes;
 use crate::agent::node_files::RuntimeConfig;
 use crate::agent::observation::Observation;
 use crate::agent::paths::STEP_TIMEOUT;
-use crate::agent::survey::Nodes;
 use crate::auth::{CI_USERNAME, unverified_claims};
-use crate::cli::connection::Connection;
-use crate::cli::output;
-use crate::client::{Client, Credential};
+use crate::client::{Client, Credential, eprint};
 use crate::model::consumer::{NodeSetup, SecretProblem};
 use crate::model::node_survey::{Files, NodeSurvey};
 use crate::transfer::reference::{ImagePath, split_host};
@@ -31,33 +30,16 @@ const CONCURRENCY: usize = 16;
 /// The chart sets this environment variable for `nodes.externalFailover`.
 const EXTERNAL_FAILOVER_VARIABLE: &str = "CHART_EXTERNAL_FAILOVER";
 
-#[derive(Debug, clap::Args)]
-pub struct NodeArgs {
-    /// Declare whether the nodes fail over to every `--server`. Without this, the fallback is unknown
-    #[arg(long, env = "ROADSTEAD_NODE_FAILOVER", value_name = "BOOL")]
-    node_failover: Option<bool>,
-    /// Declare that the nodes also try every `--server` for images of these registries (comma-separated)
-    #[arg(
-        long,
-        env = "ROADSTEAD_NODE_MIRRORS",
-        value_delimiter = ',',
-        value_name = "HOST",
-        requires = "node_failover"
-    )]
-    mirror: Vec<String>,
-    /// Declare that this command connects from the same address as the nodes, so that network rules can be judged by it
-    #[arg(long, env = "ROADSTEAD_NODE_NETWORK", requires = "node_failover")]
-    node_network: bool,
-    /// Inside a Pod, check the refreshed pull secret of these namespaces (comma-separated)
-    #[arg(
-        long,
-        env = "ROADSTEAD_PULL_SECRETS",
-        value_delimiter = ',',
-        value_name = "NAME",
-        requires = "node_failover",
-        conflicts_with = "file"
-    )]
-    pull_secrets: Vec<String>,
+/// What the operator declares about the nodes.
+pub struct NodeDeclarations {
+    /// Whether the nodes fail over to every server. `None` if that is unknown.
+    pub fails_over: Option<bool>,
+    /// The other registries for whose images the nodes try every server.
+    pub mirrors: Vec<String>,
+    /// Whether the reporter connects from the same address as the nodes.
+    pub shares_network: bool,
+    /// The namespaces that have a refreshed pull secret.
+    pub pull_secrets: Vec<String>,
 }
 
 /// Returns whether the reference names the host of `url`.
@@ -141,7 +123,7 @@ async fn survey_nodes(kubernetes: &ApiServer, listing: &Listing) -> anyhow::Resu
     }
     // The agent's Role may not allow this. The nodes are then unknown.
     let observations = lease::read_all(kubernetes).await.unwrap_or_else(|error| {
-        output::eprint(&format!(
+        eprint(&format!(
             "warning: failed to read what the installers observe: {error:#}\n"
         ));
         BTreeMap::new()
@@ -175,17 +157,18 @@ impl NodeFacts {
     }
 }
 
-impl NodeArgs {
+impl NodeDeclarations {
     /// Describes how the nodes pull, or returns `None` if that is unknown. `hosts` are the URLs of
     /// the registry's other names.
-    pub async fn describe(
+    pub(super) async fn describe(
         &self,
         kubernetes: Option<&ApiServer>,
-        (client, connection): (&Client, &Connection),
+        client: &Client,
+        connector: &dyn Connector,
         hosts: &[String],
         listing: &Listing,
     ) -> Option<NodeFacts> {
-        let fails_over = self.node_failover?;
+        let fails_over = self.fails_over?;
         let is_named = |url: &&String| listing.images.iter().any(|image| is_on(image, url));
         let mut named = BTreeSet::from_iter(
             hosts
@@ -246,8 +229,8 @@ impl NodeArgs {
         if let Some(survey) = survey.as_mut().filter(|_| is_failover_external()) {
             survey.counts = None;
         }
-        if self.node_network && survey.as_ref().is_none_or(|it| it.sources.is_empty()) {
-            let http = connection.runtime_http().ok()?;
+        if self.shares_network && survey.as_ref().is_none_or(|it| it.sources.is_empty()) {
+            let http = connector.runtime_http().ok()?;
             let own = Observation::make(RuntimeConfig::Hidden, &http, client.servers()).await;
             let sources = own
                 .sources
@@ -259,7 +242,7 @@ impl NodeArgs {
             servers,
             unlisted: named.iter().filter(is_unlisted).cloned().collect(),
             hosts: named,
-            mirrors: self.mirror.iter().cloned().collect(),
+            mirrors: self.mirrors.iter().cloned().collect(),
             address: None,
             pull_secrets,
             survey,

@@ -12,14 +12,16 @@ use base64::engine::general_purpose::STANDARD;
 use futures_util::future::join_all;
 use reqwest::header::AUTHORIZATION;
 use secrecy::{ExposeSecret, SecretString};
-use serde_json::Value;
+use serde::de::IgnoredAny;
 
-use crate::agent::api_server::{ApiServer, INSTALLER, TOKEN_LIFETIME_SECONDS};
+use crate::agent::connector::Connector;
+use crate::agent::kubernetes::api_server::{ApiServer, INSTALLER, TOKEN_LIFETIME_SECONDS};
 use crate::agent::paths::STEP_TIMEOUT;
-use crate::api::types::WhoAmI;
+use crate::api::endpoints::GetWhoAmI;
+use crate::api::types::{ErrorBody, WhoAmI};
 use crate::auth::{CI_USERNAME, unverified_claims};
-use crate::cli::connection::Connection;
-use crate::cli::output;
+use crate::client::eprint;
+use crate::model::endpoint::Endpoint;
 use crate::model::node_survey::NodeLogin;
 use crate::model::units::approximate_duration;
 use crate::util::clock::wall_ms;
@@ -69,23 +71,26 @@ impl Token {
 
     /// Records what each server lets the token pull. A server that does not respond has no verdict.
     async fn checked(mut self, http: &reqwest::Client, servers: &[String]) -> Token {
+        let target = GetWhoAmI {}.target();
         let ask = async |server: &String| {
-            let request = http
-                .get(format!("{server}/api/v1/whoami"))
-                .timeout(STEP_TIMEOUT);
+            let request = http.get(format!("{server}{target}")).timeout(STEP_TIMEOUT);
             let response = request
                 .header(AUTHORIZATION, self.header.expose_secret())
                 .send()
                 .await?;
-            Ok::<_, reqwest::Error>((response.status().as_u16(), response.json::<Value>().await?))
+            Ok::<_, reqwest::Error>((response.status().as_u16(), response.bytes().await?))
         };
         let responses = join_all(servers.iter().map(ask)).await;
         (self.state.patterns, self.state.problem) = Default::default();
         for (server, response) in servers.iter().zip(responses) {
             let patterns = match response {
-                Ok((200, body)) => serde_json::from_value(body).ok().map(cached_patterns),
-                Ok((401 | 403, body)) => {
-                    let reason = body["error"]["message"].as_str().unwrap_or("no reason");
+                Ok((200, body)) => serde_json::from_slice(&body).ok().map(cached_patterns),
+                // A body that is not JSON comes from a proxy, and not from a region.
+                Ok((401 | 403, body)) if serde_json::from_slice::<IgnoredAny>(&body).is_ok() => {
+                    let refusal = serde_json::from_slice::<ErrorBody>(&body);
+                    let reason = refusal
+                        .as_ref()
+                        .map_or("no reason", |body| body.error.message.as_str());
                     let problem = format!("is refused by {server}: {reason:.150}");
                     self.state.problem.get_or_insert(problem);
                     Some(Vec::new())
@@ -175,7 +180,7 @@ impl NodeToken {
                         token = Some(new);
                     }
                 }
-                Err(error) => output::eprint(&format!(
+                Err(error) => eprint(&format!(
                     "warning: failed to renew the node's token: {error:#}\n"
                 )),
             }
@@ -191,10 +196,10 @@ impl NodeToken {
     }
 
     /// Keeps the token and its state current, and prints the changes that an operator needs.
-    pub async fn keep_current(&self, connection: &Connection) -> ! {
+    pub async fn keep_current(&self, connector: &dyn Connector) -> ! {
         loop {
             let previous = self.state().unwrap_or_default();
-            let state = match (connection.runtime_http(), connection.servers()) {
+            let state = match (connector.runtime_http(), connector.servers()) {
                 (Ok(http), Ok(servers)) => self.refresh(&http, &servers).await,
                 (Err(failure), _) | (_, Err(failure)) => NodeLogin {
                     problem: Some(format!("could not be checked: {:.150}", failure.message())),
@@ -204,7 +209,7 @@ impl NodeToken {
             if state.lifetime_seconds != previous.lifetime_seconds {
                 let granted = approximate_duration(state.lifetime_seconds);
                 let requested = approximate_duration(TOKEN_LIFETIME_SECONDS);
-                output::eprint(&format!(
+                eprint(&format!(
                     "the node's token is valid for {granted}; {requested} were requested\n"
                 ));
             }
@@ -213,7 +218,7 @@ impl NodeToken {
                 .as_ref()
                 .filter(|_| state.problem != previous.problem)
             {
-                output::eprint(&format!(
+                eprint(&format!(
                     "warning: the node's token {}\n",
                     escape_line(problem)
                 ));

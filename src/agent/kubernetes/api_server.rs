@@ -8,7 +8,7 @@ use reqwest::{Method, StatusCode};
 use secrecy::{ExposeSecret, SecretString};
 use serde_json::{Value, json};
 
-use crate::agent::listing::{Listing, Page};
+use crate::agent::kubernetes::listing::{Listing, Page};
 use crate::util::http_client::{self, SystemRoots};
 
 const SERVICE_ACCOUNT_DIR: &str = "/var/run/secrets/kubernetes.io/serviceaccount";

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
+use crate::agent::kubernetes::running::items;
 use crate::agent::node_files::RuntimeConfig;
 use crate::agent::observation::Observation;
-use crate::agent::running::items;
 use crate::model::node_survey::{Files, NodeCounts, NodeLogin, NodeSurvey};
 use crate::util::clock::wall_ms;
 

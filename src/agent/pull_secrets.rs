@@ -1,4 +1,4 @@
-//! `roadstead credential-provider refresh`: stores service account tokens as pull secrets.
+//! Stores service account tokens as pull secrets, for nodes without the credential provider.
 
 use std::time::Duration;
 
@@ -8,26 +8,15 @@ use reqwest::Method;
 use secrecy::ExposeSecret;
 use serde_json::{Value, json};
 
-use crate::agent::api_server::ApiServer;
 use crate::agent::host::Host;
-use crate::agent::listing::PULL_SECRET;
+use crate::agent::kubernetes::api_server::ApiServer;
+use crate::agent::kubernetes::listing::PULL_SECRET;
+use crate::api::endpoints::GetWhoAmI;
 use crate::auth::{CI_USERNAME, unverified_claims};
-use crate::cli::output::{self};
 use crate::client::{Client, Credential, Failure};
-use crate::model::validation::check_name;
 
 const LOGIN_TIMEOUT: Duration = Duration::from_secs(10);
 const CONCURRENCY: usize = 16;
-
-#[derive(Debug, clap::Args)]
-pub struct Args {
-    /// Refresh the secret of these namespaces (comma-separated)
-    #[arg(long, required = true, value_delimiter = ',', value_name = "NAME", value_parser = |name: &str| check_name(name).map(|()| name.to_owned()))]
-    namespace: Vec<String>,
-    /// Use the secret for this host (repeatable). The first is the audience of the tokens
-    #[arg(long = "host", value_name = "HOST", required = true)]
-    hosts: Vec<Host>,
-}
 
 /// Replaces one secret, unless the registry refuses the new token: the old one may still work.
 async fn refresh(
@@ -44,7 +33,7 @@ async fn refresh(
         name: CI_USERNAME.to_owned(),
         password: token.into(),
     });
-    let login = client.get::<Value>("/api/v1/whoami").await;
+    let login = client.send(GetWhoAmI {}).await;
     if !login.as_ref().is_err_and(Failure::is_refused) {
         let auths = Value::from_iter(
             hosts
@@ -78,7 +67,8 @@ async fn refresh(
         .map_err(|failure| anyhow!("no region accepted the new token: {}", failure.message()))
 }
 
-pub async fn run(args: &Args, client: Client) -> Result<(), Failure> {
+/// Refreshes the secret of each namespace for `hosts`, the first of which is the tokens' audience.
+pub async fn run(client: Client, hosts: &[Host], namespaces: &[String]) -> Result<(), Failure> {
     let server = ApiServer::in_cluster().and_then(|server| {
         server.ok_or("this command is not running in a Kubernetes Pod".to_owned())
     });
@@ -86,11 +76,11 @@ pub async fn run(args: &Args, client: Client) -> Result<(), Failure> {
         Failure::refused(message, "set pullSecrets.namespaces in the agent chart")
     })?;
     let client = client.with_timeout(LOGIN_TIMEOUT);
-    let attempts = futures_util::stream::iter(&args.namespace)
-        .map(|namespace| refresh(&server, &client, &args.hosts, namespace));
+    let attempts = futures_util::stream::iter(namespaces)
+        .map(|namespace| refresh(&server, &client, hosts, namespace));
     let results: Vec<anyhow::Result<()>> = attempts.buffered(CONCURRENCY).collect().await;
     let failures = Vec::from_iter(
-        args.namespace
+        namespaces
             .iter()
             .zip(results)
             .filter_map(|(namespace, result)| Some(format!("{namespace}: {:#}", result.err()?))),
@@ -101,5 +91,5 @@ pub async fn run(args: &Args, client: Client) -> Result<(), Failure> {
             "resolve this before the time in the Secret's annotation roadstead/expires, when pulls stop",
         ));
     }
-    output::print(&format!("refreshed {} secret(s)\n", args.namespace.len()))
+    Ok(())
 }
