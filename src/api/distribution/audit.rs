@@ -1,6 +1,8 @@
 //! Records the registry API's manifest pushes and deletions in the audit log.
 
-use crate::api::distribution::auth::Caller;
+use std::net::IpAddr;
+
+use crate::api::distribution::context::RequestContext;
 use crate::audit::{Audit, Event, Outcome, PUSH};
 use crate::model::oci::{Algorithm, Digest, Reference, RepositoryName, Tag};
 use crate::registry::{Error, ManifestPut, PutManifest, Repository};
@@ -8,9 +10,9 @@ use crate::util::budget::Budget;
 
 /// Writes audit entries for one request.
 pub struct Auditor<'a> {
-    pub audit: Audit,
-    pub actor: String,
-    pub caller: &'a Caller,
+    audit: Audit,
+    actor: &'a str,
+    client: Option<IpAddr>,
 }
 
 /// Formats `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
@@ -21,13 +23,21 @@ pub fn image_name(repository: &RepositoryName, reference: &Reference) -> String 
     }
 }
 
-impl Auditor<'_> {
+impl<'a> Auditor<'a> {
+    pub fn new(context: &RequestContext<'_>, repository: &'a Repository) -> Auditor<'a> {
+        Auditor {
+            audit: context.login.audit().of(&context.caller.principal),
+            actor: repository.actor(),
+            client: context.caller.origin.client,
+        }
+    }
+
     /// Builds an audit entry. Names, tags and digests are validated and bounded, so they are
     /// recorded in full. Truncation would let a long name hide the rest of the entry.
     fn event(&self, action: &str, target: &str, outcome: Outcome) -> Event {
-        let mut event = Event::new(&self.actor, action, "", outcome);
+        let mut event = Event::new(self.actor, action, "", outcome);
         target.clone_into(&mut event.target);
-        event.from(self.caller.origin.client)
+        event.from(self.client)
     }
 
     /// Pushes a manifest and records the result.

@@ -261,9 +261,9 @@ pub async fn authenticate(
 }
 
 /// Returns the user name that a client sent to a registry without accounts.
-pub fn unverified_name(caller: &Caller, request: &Parts) -> Option<String> {
+pub fn unverified_name(principal: &Principal, request: &Parts) -> Option<String> {
     // `Everyone` is the principal of all clients if authentication is disabled.
-    if caller.principal.who != Who::Everyone {
+    if principal.who != Who::Everyone {
         return None;
     }
     let credentials = Credentials::in_headers(&request.headers).ok()?;

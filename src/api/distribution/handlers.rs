@@ -11,14 +11,15 @@ use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, StatusCode, header};
 use serde_json::{Value, json};
 
-use crate::api::distribution::audit::Auditor;
+use crate::api::distribution::audit::{Auditor, image_name};
 use crate::api::distribution::auth::Caller;
 use crate::api::distribution::body::Incoming;
+use crate::api::distribution::context::RequestContext;
 use crate::api::distribution::error::Failure;
 use crate::api::distribution::headers::{etag, value};
 use crate::api::distribution::query::{Page, Query, next_referrers_link};
 use crate::api::distribution::range::parse_ranges;
-use crate::api::distribution::{auth, headers, multipart};
+use crate::api::distribution::{headers, multipart};
 use crate::flow::transfer_budget::TRANSFERS;
 use crate::model::oci::{Digest, OCI_INDEX, Reference, Tag};
 use crate::model::pulls::BLOCKED;
@@ -119,7 +120,7 @@ pub(super) fn health(
 }
 
 /// Extracts the `If-Match` and `If-None-Match` conditions of a write.
-pub(super) fn precondition(headers: &HeaderMap) -> Precondition {
+fn precondition(headers: &HeaderMap) -> Precondition {
     Precondition {
         if_match: headers::entity_tags(headers, header::IF_MATCH),
         if_none_match: headers::entity_tags(headers, header::IF_NONE_MATCH),
@@ -213,24 +214,17 @@ pub(super) async fn referrers(
 
 /// Serves GET and HEAD for a manifest, after checking the pull policies.
 pub(super) async fn get_manifest(
+    context: &RequestContext<'_>,
     repository: Repository,
     reference: &Reference,
-    caller: &Caller,
-    request: &Parts,
 ) -> HandlerResult {
-    let mut repository = match auth::unverified_name(caller, request) {
-        Some(name) => repository.with_claimed_user(&name),
-        None => repository,
-    };
+    let request = context.request;
     let details = ManifestRequest {
         user_agent: headers::text(&request.headers, header::USER_AGENT).unwrap_or_default(),
-        is_head: request.method == Method::HEAD,
-        address: caller.origin.client,
+        is_head: context.client.is_head,
+        address: context.caller.origin.client,
     };
-    // The read counts as a pull only if it is not refused.
-    let is_probe = std::mem::replace(&mut repository.is_probe, true);
     let found = repository.pull_manifest(reference, Budget::default()).await;
-    repository.is_probe = is_probe;
     let record_refusal = |image: &str, reason: &str| {
         repository.record_pull(image, !details.is_head, details.address, Some(reason))
     };
@@ -250,7 +244,7 @@ pub(super) async fn get_manifest(
             .map_err(Error::from)?
     {
         // A transfer replaces a tag only if it knows the tag's digest.
-        if repository.is_transfer {
+        if context.client.is_transfer {
             return Ok(with_digest(
                 empty_response(StatusCode::OK),
                 &manifest.digest,
@@ -260,6 +254,7 @@ pub(super) async fn get_manifest(
         }
     }
     let admitted = repository.admit(&manifest, details).await;
+    // The read counts as a pull only if it is not refused.
     match &admitted {
         Err(Error::Denied(reason)) => record_refusal(&digest, reason),
         _ => repository.count_for_retention(&manifest.digest)?,
@@ -301,12 +296,13 @@ pub(super) async fn get_manifest(
 
 /// Stores a manifest. A push by digest may set several tags with `tag` parameters.
 pub(super) async fn put_manifest(
+    context: &RequestContext<'_>,
     repository: Repository,
-    auditor: &Auditor<'_>,
     reference: &Reference,
-    request: &Parts,
     body: Incoming,
 ) -> HandlerResult {
+    let request = context.request;
+    let repository = mark_import(repository, request)?;
     let tags: Vec<Tag> = query(request)
         .all("tag")
         .map(|tag| tag.parse())
@@ -339,6 +335,7 @@ pub(super) async fn put_manifest(
         bytes,
         precondition,
     };
+    let auditor = Auditor::new(context, &repository);
     let pushed = auditor.push(&repository, put, budget).await?;
     let location = format!("/v2/{}/manifests/{}", repository.name(), pushed.digest);
     let mut response = empty_response(StatusCode::CREATED)
@@ -358,12 +355,68 @@ pub(super) async fn put_manifest(
     Ok(response)
 }
 
-/// Serves GET and HEAD for a blob, with ranges, conditional requests and bucket redirects.
-pub(super) async fn get_blob(
+/// Marks a push as an import from another registry if it has a `Roadstead-Import` header.
+fn mark_import(repository: Repository, request: &Parts) -> Result<Repository, Error> {
+    let Some(value) = request.headers.get(headers::IMPORT) else {
+        return Ok(repository);
+    };
+    match value.to_str().map(str::parse) {
+        Ok(Ok(tagged_at_ms)) => Ok(repository.importing(tagged_at_ms)),
+        _ => Err(Error::ManifestInvalid(
+            "the Roadstead-Import header must be a Unix time in milliseconds, or 0".to_owned(),
+        )),
+    }
+}
+
+/// Deletes a tag or a manifest, and warns if a Kubernetes cluster uses it.
+pub(super) async fn delete_manifest(
+    context: &RequestContext<'_>,
+    repository: Repository,
+    reference: &Reference,
+) -> HandlerResult {
+    let metadata = context.registry.metadata();
+    let users = metadata
+        .view()
+        .clusters_affected(repository.name(), reference);
+    let users = Vec::from_iter(users.map_err(Error::from)?).join(", ");
+    let action = match reference {
+        Reference::Tag(_) => "delete-tag",
+        Reference::Digest(_) => "delete-manifest",
+    };
+    let target = image_name(repository.name(), reference);
+    let condition = precondition(&context.request.headers);
+    let delete = Box::pin(repository.delete_manifest(reference, condition, Budget::default()));
+    let auditor = Auditor::new(context, &repository);
+    auditor.delete(action, &target, delete).await?;
+    let mut response = empty_response(StatusCode::ACCEPTED);
+    if !users.is_empty() {
+        let warning = format!("deleted, but in use in these clusters: {users:.1000}");
+        headers::add_warnings(response.headers_mut(), [warning.as_str()]);
+    }
+    Ok(response)
+}
+
+/// Deletes a blob from a repository.
+pub(super) async fn delete_blob(
+    context: &RequestContext<'_>,
     repository: Repository,
     digest: &Digest,
-    request: &Parts,
 ) -> HandlerResult {
+    let target = format!("{}@{digest}", repository.name());
+    let delete = Box::pin(repository.delete_blob(digest, Budget::default()));
+    let auditor = Auditor::new(context, &repository);
+    auditor.delete("delete-blob", &target, delete).await?;
+    let accepted = empty_response(StatusCode::ACCEPTED);
+    Ok(accepted.with_header(headers::CONTENT_DIGEST, digest.to_string()))
+}
+
+/// Serves GET and HEAD for a blob, with ranges, conditional requests and bucket redirects.
+pub(super) async fn get_blob(
+    context: &RequestContext<'_>,
+    repository: Repository,
+    digest: &Digest,
+) -> HandlerResult {
+    let request = context.request;
     let with_blob_headers = |response: Response, size: u64| {
         with_digest(response, digest)
             .with_header(header::ACCEPT_RANGES, "bytes")
@@ -399,7 +452,7 @@ pub(super) async fn get_blob(
     // Only now, because a bucket answers several ranges with the whole blob.
     // containerd would send a node's token on to a bucket in the registry's own domain, and to any
     // token server that the bucket names.
-    if !repository.is_node_login
+    if !context.client.is_node_login
         && let Some(url) = repository.signed_blob(digest).await?
     {
         return Ok(empty_response(StatusCode::TEMPORARY_REDIRECT)

@@ -2,13 +2,15 @@
 //!
 //! This layer only parses requests, calls the registry and formats responses.
 //!
-//! A request passes through `serve` (logging), `path` (routing), `dispatch` (authorization) and
-//! finally `handlers` or `uploads`.
+//! A request passes through `serve` (logging), `path` (routing) and `dispatch`, which calls `auth`
+//! (authentication), `authorize` and finally `handlers` or `uploads`.
 
 mod access_log;
 mod audit;
 mod auth;
+mod authorize;
 mod body;
+mod context;
 mod dispatch;
 mod error;
 mod handlers;

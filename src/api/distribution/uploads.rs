@@ -7,18 +7,17 @@ use futures_util::StreamExt;
 use http::request::Parts;
 use http::{StatusCode, header};
 
-use crate::api::distribution::auth::{Caller, RequiredAccess};
+use crate::api::distribution::authorize::authorize_mount_source;
 use crate::api::distribution::body::Incoming;
+use crate::api::distribution::context::RequestContext;
 use crate::api::distribution::error::Failure;
 use crate::api::distribution::handlers::{HandlerResult, WithHeader, empty_response, query};
 use crate::api::distribution::headers;
 use crate::api::distribution::headers::value;
 use crate::api::distribution::range::{parse_chunk, uploaded_range};
-use crate::auth::Login;
-use crate::model::access::{Principal, Rights};
 use crate::model::oci::{Algorithm, Digest, RepositoryName};
 use crate::model::topology::AdminSocket;
-use crate::registry::{Action, Chunk, Registry, Repository, Step};
+use crate::registry::{Chunk, Repository, Step};
 use crate::util::budget::Budget;
 use crate::util::per_client::network_of;
 
@@ -43,43 +42,21 @@ fn blob_created(name: &RepositoryName, digest: &Digest) -> Response {
 
 /// Mounts a blob, stores a monolithic upload or opens a session, depending on the query.
 pub(super) async fn start_upload(
-    registry: &Registry,
-    login: &Login,
-    caller: &Caller,
+    context: &RequestContext<'_>,
     repository: Repository,
-    request: &Parts,
     body: Incoming,
 ) -> HandlerResult {
+    let request = context.request;
     let name = repository.name().clone();
     let query = query(request);
     if let Some(mount) = query.first("mount")
         && let Ok(digest) = mount.parse::<Digest>()
     {
         let from_param = query.first("from");
-        let from = from_param
-            .as_ref()
-            .and_then(|from| from.parse::<RepositoryName>().ok());
-        if let Some(from) = &from
-            && !caller.principal.scope_limit(from).has(Rights::PULL)
-            && registry
-                .authorize(
-                    &Principal::new(caller.principal.who.clone()),
-                    Action::Pull,
-                    from,
-                )
-                .is_ok()
-        {
-            return Err(caller.deny(
-                login,
-                &RequiredAccess::Mount(&name, from),
-                "the token lacks the scope of the mount's source",
-            ));
-        }
-        let from = from.and_then(|from| {
-            registry
-                .authorize(&caller.principal, Action::Pull, &from)
-                .ok()
-        });
+        let from = match from_param.as_deref().map(str::parse::<RepositoryName>) {
+            Some(Ok(source)) => authorize_mount_source(context, &name, &source)?,
+            _ => None,
+        };
         // An invalid or forbidden `from` must not be treated as a mount from any repository.
         let is_source_valid = from_param.is_none() || from.is_some();
         if is_source_valid && repository.mount_blob(&digest, from.as_ref()).await? {
@@ -97,7 +74,7 @@ pub(super) async fn start_upload(
     let digest = digest.transpose()?;
     let algorithm = query.first("digest-algorithm").map(|text| text.parse());
     let algorithm: Option<Algorithm> = algorithm.transpose()?;
-    let client = caller.origin.client.map(network_of);
+    let client = context.caller.origin.client.map(network_of);
     let Some(digest) = digest else {
         let id = repository.start_upload(algorithm, client).await?;
         return Ok(upload_response(StatusCode::ACCEPTED, &name, &id, 0));

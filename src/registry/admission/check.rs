@@ -118,7 +118,7 @@ impl Repository {
     /// Returns whether a client that is pushing must be told that a tag with this image is missing.
     /// After a 403, containerd and BuildKit would not replace a blocked image.
     pub(crate) fn hides_from_push(&self, image: &Digest) -> io::Result<bool> {
-        let has_push_token = (self.principal.scopes.is_some() || self.is_transfer)
+        let has_push_token = (self.principal.scopes.is_some() || self.client.is_transfer)
             && self.rights.has_any(Rights::PUSH);
         Ok(has_push_token && self.registry.view().manifest_block(image)?.is_some())
     }

@@ -8,14 +8,14 @@ use std::net::IpAddr;
 use crate::model::access::{AccountName, Action, CredentialId, Pattern, Principal, Rights, Who};
 use crate::model::oci::RepositoryName;
 use crate::model::proto::state::v1 as pb;
-use crate::model::scanner::ACCOUNT_PREFIX;
 use crate::registry::error::Error;
 use crate::registry::handle::Registry;
+use crate::registry::repository::client::ClientRequest;
 use crate::registry::upstream::origin::Origin;
 
 /// What permits a caller's action.
 #[derive(Clone, Copy, PartialEq, Eq)]
-pub(crate) enum AdmittedBy {
+enum AdmittedBy {
     /// A grant of the action, or the repository's visibility.
     Rights,
     /// Only `anonymous-from`, whatever account the caller has.
@@ -31,23 +31,12 @@ pub struct Repository {
     pub(in crate::registry) name: RepositoryName,
     pub(in crate::registry) principal: Principal,
     pub(in crate::registry) rights: Rights,
-    /// If set, reads return only completely stored images and never contact an upstream.
-    pub(in crate::registry) only_whole: bool,
-    /// If set, a manifest read does not count as a pull.
-    pub(crate) is_probe: bool,
-    /// Set if the client is another Roadstead, or its CLI.
-    pub(crate) is_transfer: bool,
-    /// Set for a HEAD request with a token that was requested for a push. A miss only makes its client push.
-    pub(crate) is_push_check: bool,
+    pub(in crate::registry) client: ClientRequest,
     /// Set when pushed manifests are part of an import.
     pub(in crate::registry) import: Option<pb::Import>,
     /// Set when pushed manifests are copies from this repository, whose blobs they use.
     pub(in crate::registry) copied_from: Option<RepositoryName>,
-    /// The unverified user name of a scanner, in a registry without accounts.
-    claimed_scanner: Option<AccountName>,
-    pub(crate) admitted_by: AdmittedBy,
-    /// Set if the credentials are a Kubernetes node's, which pulls for the author of any Pod.
-    pub(crate) is_node_login: bool,
+    admitted_by: AdmittedBy,
     /// The identity whose grant permits the action, if the caller has several.
     permitted_by: Option<AccountName>,
 }
@@ -80,9 +69,30 @@ impl Registry {
         })
     }
 
+    /// Like [`Self::authorize`], for the request of a registry client. Also permits the pulls that
+    /// `anonymous-from` or `pull-cached` allows.
+    pub(crate) fn authorize_client(
+        &self,
+        principal: &Principal,
+        action: Action,
+        name: &RepositoryName,
+        client: &ClientRequest,
+    ) -> Result<Repository, Error> {
+        let repository = match self.authorize(principal, action, name) {
+            Err(denial @ Error::NotAllowed { .. }) => self
+                .authorize_without_pull(principal, action, name, client.address)?
+                .ok_or(denial)?,
+            authorized => authorized?,
+        };
+        Ok(Repository {
+            client: client.clone(),
+            ..repository
+        })
+    }
+
     /// Returns the repository if `action` is a pull that `anonymous-from` allows to `client`, or that
     /// `pull-cached` allows to `principal`.
-    pub(crate) fn authorize_without_pull(
+    fn authorize_without_pull(
         &self,
         principal: &Principal,
         action: Action,
@@ -121,15 +131,10 @@ impl Registry {
             name: name.clone(),
             principal,
             rights,
-            only_whole: false,
-            is_probe: false,
-            is_transfer: false,
-            is_push_check: false,
+            client: ClientRequest::default(),
             import: None,
             copied_from: None,
-            claimed_scanner: None,
             admitted_by: AdmittedBy::Rights,
-            is_node_login: false,
             permitted_by: None,
         }
     }
@@ -185,24 +190,24 @@ impl Repository {
         &self.name
     }
 
-    /// Restricts reads to completely stored images, without contacting an upstream.
-    pub(crate) fn only_whole(self, only_whole: bool) -> Repository {
-        Repository { only_whole, ..self }
+    /// Returns whether only `anonymous-from` permits the request.
+    pub(crate) fn is_admitted_by_network(&self) -> bool {
+        self.admitted_by == AdmittedBy::Network
     }
 
-    /// Records the user name that a client sent to a registry without accounts, if it is a
-    /// scanner's.
-    pub(crate) fn with_claimed_user(self, name: &str) -> Repository {
-        let name = Some(name).filter(|name| name.starts_with(ACCOUNT_PREFIX));
-        Repository {
-            claimed_scanner: name.and_then(|name| name.parse().ok()),
-            ..self
-        }
+    /// Returns whether this is a HEAD request with a token that was requested for a push. A miss
+    /// only makes its client push.
+    pub(super) fn is_push_check(&self) -> bool {
+        self.client.is_head
+            && self.principal.scopes.is_some()
+            && self.principal.scope_limit(&self.name).has_any(Rights::PUSH)
     }
 
     /// Returns the name that pulls are attributed to.
     pub(in crate::registry) fn puller(&self) -> Option<&AccountName> {
-        self.principal.account().or(self.claimed_scanner.as_ref())
+        self.principal
+            .account()
+            .or(self.client.claimed_scanner.as_ref())
     }
 
     /// Marks pushed manifests as imported. `tagged_at_ms` is their time at the source, or 0 if
@@ -251,7 +256,8 @@ impl Repository {
             .view()
             .granted_to(&self.principal.who, now_ms)?;
         Ok(granted.rights_to(&self.name, now_ms).has(Rights::PULL)
-            || !self.is_node_login && granted.patterns(Rights::PULL_CACHED, now_ms).is_empty())
+            || !self.client.is_node_login
+                && granted.patterns(Rights::PULL_CACHED, now_ms).is_empty())
     }
 
     /// Refuses early what the state machine would refuse.

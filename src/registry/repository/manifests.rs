@@ -37,9 +37,20 @@ const MAX_SUBJECT_CHARS: usize = 400;
 type WithWarning<T> = (Read<T>, Option<String>);
 
 impl Repository {
-    /// Reads a stored manifest and records the pull. A hit needs no leader, unless tag reads are
-    /// linearizable. A miss does, except in the check before a push, for which the read lease suffices.
+    /// Reads a stored manifest, and counts the read as a pull.
     pub async fn manifest(
+        &self,
+        reference: &Reference,
+        budget: Budget,
+    ) -> Result<Read<StoredManifest>, Error> {
+        let read = self.read_manifest(reference, budget).await?;
+        self.count_for_retention(&read.value.digest)?;
+        Ok(read)
+    }
+
+    /// Reads a stored manifest. A hit needs no leader, unless tag reads are linearizable. A miss
+    /// does, except in the check before a push, for which the read lease suffices.
+    async fn read_manifest(
         &self,
         reference: &Reference,
         budget: Budget,
@@ -57,11 +68,10 @@ impl Repository {
         };
         let (value, staleness) = match read.value {
             Some(value) => (Some(value), read.staleness),
-            None if self.is_push_check && read.staleness.is_none() => (None, None),
+            None if self.is_push_check() && read.staleness.is_none() => (None, None),
             None => (metadata.confirm(budget, query).await?, None),
         };
         let value = value.ok_or(Error::ManifestUnknown)?;
-        self.count_for_retention(&value.digest)?;
         Ok(Read {
             value,
             staleness,
@@ -73,7 +83,7 @@ impl Repository {
     /// replication rules are not use.
     pub(crate) fn count_for_retention(&self, digest: &Digest) -> Result<(), Error> {
         let is_rule = matches!(self.principal.who, Who::Rule(_));
-        if !self.is_probe && !is_rule {
+        if !self.client.is_probe && !is_rule {
             let tracker = self.registry.pull_tracker();
             let has_others = !self.principal.ci_login().others.is_empty();
             let scanner = if has_others {
@@ -94,7 +104,7 @@ impl Repository {
         last_address: Option<IpAddr>,
         refusal: Option<&str>,
     ) {
-        if self.is_probe {
+        if self.client.is_probe {
             return;
         }
         let last_at_ms = self.registry.metadata().wall_ms();
@@ -335,7 +345,8 @@ impl Repository {
         }
     }
 
-    /// Reads a manifest for a client, through the upstream if the repository has one.
+    /// Reads a manifest for a client, through the upstream if the repository has one. Does not count
+    /// as a pull, because a policy may still refuse the manifest.
     pub(crate) async fn pull_manifest(
         &self,
         reference: &Reference,
@@ -343,7 +354,7 @@ impl Repository {
     ) -> Result<(Read<StoredManifest>, Option<Checked>), Error> {
         let (value, warning) = match self.consult_upstream(reference, budget).await? {
             Lookup::Stored(freshness) => {
-                return Ok((self.manifest(reference, budget).await?, freshness));
+                return Ok((self.read_manifest(reference, budget).await?, freshness));
             }
             Lookup::Unrecorded(origin, value) => (value, Some(not_recorded(&origin).to_string())),
             Lookup::Moving(value) => (value, None),
@@ -364,7 +375,7 @@ impl Repository {
         budget: Budget,
     ) -> Result<Lookup, Error> {
         let (view, cache) = (self.registry.view(), self.registry.upstream_cache());
-        if self.only_whole {
+        if self.client.is_complete_only {
             let digest = match reference {
                 Reference::Digest(digest) => Some(digest.clone()),
                 Reference::Tag(tag) => view.tag(&self.name, tag)?,
@@ -400,7 +411,9 @@ impl Repository {
     /// Returns the upstream whose tags and referrers are included in lists, if any.
     fn origin_to_list(&self) -> Result<Option<Origin>, Error> {
         let origin = self.registry.upstream_cache().origin_of(&self.name)?;
-        Ok(origin.filter(|origin| !self.only_whole && origin.upstream.allows(&origin.remote_name)))
+        Ok(origin.filter(|origin| {
+            !self.client.is_complete_only && origin.upstream.allows(&origin.remote_name)
+        }))
     }
 
     /// Like [`Self::origin_to_list`], unless the caller may get only what is cached.
@@ -413,7 +426,9 @@ impl Repository {
     /// Fails if a transfer or copy would give a tag to a blocked image, or to an index with a blocked platform.
     fn check_tags_no_blocked_image(&self, put: &PutManifest) -> Result<(), Error> {
         let is_tagged = !put.tags.is_empty() || matches!(put.reference, Reference::Tag(_));
-        if is_tagged && (self.is_transfer || self.import.is_some() || self.copied_from.is_some()) {
+        if is_tagged
+            && (self.client.is_transfer || self.import.is_some() || self.copied_from.is_some())
+        {
             let (digest, manifest) = put.validate()?;
             if let Some(reason) = self.registry.view().image_id_block(&digest, &put.bytes)? {
                 return Err(Error::Denied(reason));

@@ -1,6 +1,7 @@
 //! The OCI operations on a repository, which delegate to the components of the registry.
 
 mod blobs;
+pub(super) mod client;
 pub(super) mod copy;
 pub(super) mod handle;
 mod manifests;

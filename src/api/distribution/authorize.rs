@@ -1,0 +1,122 @@
+//! Decides whether the caller of the distribution API may use a repository.
+//!
+//! Invariant: every [`Repository`] that a handler receives comes from this file.
+
+use crate::api::distribution::access_log::AccessLogEntry;
+use crate::api::distribution::auth;
+use crate::api::distribution::auth::RequiredAccess;
+use crate::api::distribution::context::RequestContext;
+use crate::api::distribution::error::Failure;
+use crate::api::distribution::resolve::Resolved;
+use crate::api::distribution::route::Route;
+use crate::model::access::{Action, Principal, Rights, Who};
+use crate::model::oci::{Reference, RepositoryName};
+use crate::registry::{Error, Reading, Repository, Requested};
+
+/// Returns the repository that the request means, if the caller may perform `action` on it.
+///
+/// If the request has a second reading besides `name`, `log_entry` gets the chosen one, even if
+/// the request is then denied.
+pub async fn authorize(
+    context: &RequestContext<'_>,
+    action: Action,
+    name: &RepositoryName,
+    resolved: &Resolved,
+    log_entry: &mut AccessLogEntry,
+) -> Result<Repository, Failure> {
+    let registry = context.registry;
+    let principal = &context.caller.principal;
+    let open =
+        |name: &RepositoryName| registry.authorize_client(principal, action, name, &context.client);
+    let chosen;
+    let name = if let Some(other) = &resolved.other_reading
+        && let Some(requested) = requested_content(&resolved.route)
+    {
+        let readings = [name, other].map(|name| Reading {
+            authorized: open(name).ok(),
+            name: name.clone(),
+        });
+        let cache = registry.upstream_cache();
+        chosen = Box::pin(cache.choose_reading(readings, requested)).await?;
+        log_entry.repository = chosen.to_string();
+        &chosen
+    } else {
+        name
+    };
+    let repository = open(name).map_err(|error| match error {
+        Error::NotAllowed { .. } => deny(context, action, name, &error),
+        error => error.into(),
+    })?;
+    // A node whose state is too old may have missed revocations, so it serves only public content.
+    if let Err(stale_login) = context.login.check_age(principal).await
+        && !repository.is_admitted_by_network()
+        && !repository.is_public().map_err(Error::from)?
+    {
+        return Err(auth::unavailable(stale_login));
+    }
+    Ok(repository)
+}
+
+/// Returns the source of a mount into `target`, or `None` if the caller may not pull from it.
+/// Fails with a challenge if only the scope of the caller's token prevents that.
+pub fn authorize_mount_source(
+    context: &RequestContext<'_>,
+    target: &RepositoryName,
+    source: &RepositoryName,
+) -> Result<Option<Repository>, Failure> {
+    let principal = &context.caller.principal;
+    if !principal.scope_limit(source).has(Rights::PULL)
+        && is_allowed_without_scopes(context, Action::Pull, source)
+    {
+        let required = RequiredAccess::Mount(target, source);
+        let message = "the token lacks the scope of the mount's source";
+        return Err(context.caller.deny(context.login, &required, message));
+    }
+    let authorized = context.registry.authorize(principal, Action::Pull, source);
+    Ok(authorized.ok())
+}
+
+/// Returns what a read requests from its repository, or `None` for a write.
+fn requested_content(route: &Route) -> Option<Requested<'_>> {
+    Some(match route {
+        Route::GetManifest(_, Reference::Tag(tag)) => Requested::Tag(tag),
+        Route::GetManifest(_, Reference::Digest(digest)) | Route::Referrers(_, digest) => {
+            Requested::Manifest(digest)
+        }
+        Route::GetBlob(_, digest) => Requested::Blob(digest),
+        Route::Tags(_) => Requested::TagList,
+        _ => return None,
+    })
+}
+
+/// Builds the response to the denial `error`, and records it in the audit log.
+fn deny(
+    context: &RequestContext<'_>,
+    action: Action,
+    name: &RepositoryName,
+    error: &Error,
+) -> Failure {
+    let message = if is_allowed_without_scopes(context, action, name) {
+        format!(
+            "the token lacks the scope repository:{name}:{}, which the account has; request a new token with that scope",
+            action.scope_actions()
+        )
+    } else if context.caller.principal.who == Who::Anonymous {
+        // A login is valid for one host name, so this often follows a switch to another region.
+        format!("{error} without a login")
+    } else {
+        error.to_string()
+    };
+    let required = RequiredAccess::Repository(name, action);
+    context.caller.deny(context.login, &required, &message)
+}
+
+/// Returns whether the caller's account may perform `action`, whatever the scopes of its token.
+fn is_allowed_without_scopes(
+    context: &RequestContext<'_>,
+    action: Action,
+    name: &RepositoryName,
+) -> bool {
+    let unscoped = Principal::new(context.caller.principal.who.clone());
+    context.registry.authorize(&unscoped, action, name).is_ok()
+}

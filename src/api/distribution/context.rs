@@ -1,0 +1,116 @@
+//! The context of an authenticated request for a repository.
+//!
+//! It is built once, before authorization. Authorization and the handlers only read it.
+
+use std::net::IpAddr;
+
+use http::request::Parts;
+use http::{Method, header};
+
+use crate::api::distribution::auth::Caller;
+use crate::api::distribution::route::Route;
+use crate::api::distribution::{auth, headers};
+use crate::auth::Login;
+use crate::model::access::Principal;
+use crate::model::scanner::ACCOUNT_PREFIX;
+use crate::registry::{ClientRequest, Registry};
+
+/// An authenticated request, and the components that serve it.
+pub struct RequestContext<'a> {
+    pub registry: &'a Registry,
+    pub login: &'a Login,
+    pub caller: &'a Caller,
+    pub request: &'a Parts,
+    pub client: ClientRequest,
+}
+
+impl<'a> RequestContext<'a> {
+    pub fn new(
+        registry: &'a Registry,
+        login: &'a Login,
+        caller: &'a Caller,
+        request: &'a Parts,
+        route: &Route,
+    ) -> RequestContext<'a> {
+        let address = login.rule_address(caller.origin.sender());
+        RequestContext {
+            registry,
+            login,
+            caller,
+            request,
+            client: describe(request, route, &caller.principal, address),
+        }
+    }
+}
+
+/// Extracts the properties of `request` that the registry layer needs.
+fn describe(
+    request: &Parts,
+    route: &Route,
+    principal: &Principal,
+    address: Option<IpAddr>,
+) -> ClientRequest {
+    let is_head = request.method == Method::HEAD;
+    let user_agent = headers::text(&request.headers, header::USER_AGENT);
+    let claimed_user = match route {
+        Route::GetManifest(..) => auth::unverified_name(principal, request),
+        _ => None,
+    };
+    ClientRequest {
+        address,
+        is_head,
+        is_probe: is_head && request.headers.contains_key(headers::PROBE),
+        is_transfer: user_agent.is_some_and(|agent| agent.starts_with("roadstead")),
+        is_node_login: auth::is_node_login(request),
+        is_complete_only: request.headers.contains_key(headers::COMPLETE_ONLY),
+        claimed_scanner: claimed_user
+            .filter(|name| name.starts_with(ACCOUNT_PREFIX))
+            .and_then(|name| name.parse().ok()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use base64::Engine;
+    use base64::engine::general_purpose::STANDARD;
+    use http::{HeaderName, Request};
+
+    use super::*;
+    use crate::model::access::Who;
+
+    const MANIFEST: &str = "/v2/app/manifests/v1";
+
+    fn described(method: Method, path: &str, who: Who, extra: (HeaderName, &str)) -> ClientRequest {
+        let request = Request::builder().method(method).uri(path);
+        let (request, ()) = request
+            .header(extra.0, extra.1)
+            .body(())
+            .unwrap()
+            .into_parts();
+        let route = Route::from_uri(&request.method, &request.uri).unwrap();
+        describe(&request, &route, &Principal::new(who), None)
+    }
+
+    #[test]
+    fn only_a_head_request_can_be_a_probe() {
+        let probe = |method| described(method, MANIFEST, Who::Anonymous, (headers::PROBE, "1"));
+        assert!(probe(Method::HEAD).is_probe);
+        assert_eq!(probe(Method::GET), ClientRequest::default());
+    }
+
+    #[test]
+    fn a_claimed_scanner_counts_only_for_manifest_reads_without_accounts() {
+        let claimed = |user: &str, path, who| {
+            let basic = format!("Basic {}", STANDARD.encode(format!("{user}:secret")));
+            described(Method::GET, path, who, (header::AUTHORIZATION, &basic)).claimed_scanner
+        };
+        let scanner = format!("{ACCOUNT_PREFIX}trivy");
+        assert_eq!(
+            claimed(&scanner, MANIFEST, Who::Everyone),
+            Some(scanner.parse().unwrap())
+        );
+        assert_eq!(claimed(&scanner, MANIFEST, Who::Anonymous), None);
+        assert_eq!(claimed(&scanner, "/v2/app/tags/list", Who::Everyone), None);
+        assert_eq!(claimed("alice", MANIFEST, Who::Everyone), None);
+    }
+}
