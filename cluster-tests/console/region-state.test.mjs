@@ -36,6 +36,8 @@ const CASES = {
   'a witness without a quorum': ['unknown: may be stale, stores no blobs', witness, cluster('no_quorum', { pushes: 'no', cause: 'quorum' })],
   'a stale responding region': ['unknown: metadata up to date, completeness unknown', about('stale', { region: 'a', pushes: 'no', cause: 'stale' })],
   'a learner that receives no updates': ['warning: up, 1 warning, may be stale, complete', about('no_updates', { severity: 'warning' })],
+  'one of several halted regions': ['degraded: degraded, may be stale, complete', about('log_halted', { region: 'b, c' })],
+  'a region whose name is part of another': ['ok: up to date, complete', about('log_halted', { region: 'bb, c' })],
   'a failing volume': ['critical: pushes fail: volume failing, metadata up to date, completeness unknown',
     set({ nodes: [STALLED_NODE] }), about('volume_stalled', STALL)],
   'a failing volume of a standby': ['critical: some pushes fail: standby volume failing, up to date, complete',

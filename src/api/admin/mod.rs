@@ -8,6 +8,8 @@ mod accounts;
 mod backup;
 mod call;
 mod configuration;
+#[cfg(test)]
+mod docs_tests;
 mod drills;
 mod effects;
 mod gc;

@@ -151,6 +151,7 @@ mod tests {
     use std::path::Path as FilePath;
 
     use super::*;
+    use crate::model::conditions::codes;
 
     fn embedded(name: &str) -> &'static [u8] {
         FILES.iter().find(|(file, _)| *file == name).unwrap().1
@@ -188,6 +189,15 @@ mod tests {
         let mut unnamed = first_page_files();
         unnamed.retain(|name| !index.contains(&format!("\"/console/{name}\"")));
         assert_eq!(unnamed, BTreeSet::from(["index.html".to_owned()]));
+    }
+
+    #[test]
+    fn subject_of_a_region_has_the_format_that_the_overview_parses() {
+        let condition = codes::LOG_HALTED.of_region("r1", [], "");
+        assert_eq!(
+            condition.subject, "region r1",
+            "update `regionsOf` in app/region-state.js"
+        );
     }
 
     #[test]

@@ -47,11 +47,11 @@ export const AttachedTo = ({ repository, attachment: { kind, subject } }) => htm
 /**
  * Lists an image's referrers and attached tags.
  * @param {{ image: { repository: string, digest: string, referrers: { artifact_type: string, digest: string }[], more_referrers: boolean,
- *   allowed: import('./deletion.js').Allowed, badges?: import('./badges.js').BadgeFacts },
+ *   allowed: import('./schemas.js').AllowedActions, badges?: import('./schemas.js').Badges },
  *   onDeleted: (deletion: import('./deletion.js').Deletion) => void }} props
  */
 export function Attachments({ image: { repository, digest, referrers, more_referrers: hasMore, allowed, badges }, onDeleted }) {
-  /** @type {import('./api.js').Live<{ tags: { tag: string, digest: string }[] }>} */
+  /** @type {import('./api.js').Live<import('./schemas.js').RepositoryShown>} */
   const tagged = useLive(`/repositories/${named(repository)}?search=${digest.replace(':', '-')}`);
   /** @type {Row[]} */
   const rows = [

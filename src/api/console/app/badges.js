@@ -3,19 +3,11 @@
 import { html } from './vendor/preact-htm.js';
 import { Time, withCode } from './ui.js';
 
-/**
- * @typedef {object} BadgeFacts
- * @property {boolean | null} signed
- * @property {string | null} severity
- * @property {'allow' | 'warn' | 'deny' | 'unavailable'} decision
- * @property {string | null} objection
- * @property {boolean} immutable
- * @property {boolean} held
- */
+/** @import { Badges } from './schemas.js' */
 
 /**
  * Returns the badges that apply, each with its label, its CSS class and an explanation.
- * @param {BadgeFacts} facts
+ * @param {Badges} facts
  */
 function describe({ signed, severity, decision, objection, immutable, held }) {
   /** @type {[boolean, string, string, string][]} */
@@ -33,7 +25,7 @@ function describe({ signed, severity, decision, objection, immutable, held }) {
   return badges.filter(([applies]) => applies).map(([, label, tone, explanation]) => ({ label, tone, explanation }));
 }
 
-/** @param {{of?: BadgeFacts}} props */
+/** @param {{of?: Badges}} props */
 export function Badges({ of }) {
   const badges = of ? describe(of) : [];
   return badges.length ? badges.map(({ label, tone, explanation }) => html`
@@ -42,7 +34,7 @@ export function Badges({ of }) {
 
 /**
  * Lists the last pull, and each badge with its explanation.
- * @param {{badges?: BadgeFacts, pulledAt?: number | null}} props
+ * @param {{badges?: Badges, pulledAt?: number | null}} props
  */
 export const ImageFacts = ({ badges, pulledAt }) => html`<dl class="facts wide badges">
   ${badges && describe(badges).map(({ label, tone, explanation }) => html`

@@ -7,15 +7,13 @@ import { list, sh } from './words.js';
 
 /**
  * @import { Column, Fields } from './ui.js'
- * @typedef {{ digest: string, reason: string, by: string, at_ms: number }} Block
- * @typedef {{ pending_regions: string[] }} Confirmation
- * @typedef {{ images: string[], sharing: string[], clusters: string[], notes: string[] }} Preview
+ * @import { Block, BlockChange, BlockPreview } from './schemas.js'
  */
 
 const PAGE_SIZE = 20;
 const DIGEST = /^(sha256:[0-9a-f]{64}|sha512:[0-9a-f]{128})$/;
 
-/** @param {Confirmation} confirmation */
+/** @param {BlockChange} confirmation */
 const pendingWarning = ({ pending_regions }) => pending_regions.length ? html`<p class="warning">
   ${list(pending_regions)} did not confirm the current blocks, and may serve a blocked image until reconnected.</p>` : null;
 
@@ -23,7 +21,7 @@ const pendingWarning = ({ pending_regions }) => pending_regions.length ? html`<p
 function Affected({ digest }) {
   /** @param {string} label @param {string[]} names */
   const fact = (label, names) => html`<p class="response"><strong>${label}:</strong> ${names.join(', ') || 'none'}</p>`;
-  return html`<${Answer} of=${useLive(`/blocks/${digest}`)} what="affected images">${(/** @type {Preview} */ preview) => html`
+  return html`<${Answer} of=${useLive(`/blocks/${digest}`)} what="affected images">${(/** @type {BlockPreview} */ preview) => html`
     ${fact('Affected images', preview.images)}${fact('Other indexes that share a platform', preview.sharing)}
     ${fact('Clusters that report them as in use', preview.clusters)}
     ${preview.notes.map(note => html`<p class="warning response">${withCode(note)}</p>`)}`}<//>`;
@@ -57,7 +55,7 @@ export function Blocks() {
       done=${live.again} run=${async () => pendingWarning(await call('DELETE', `/blocks/${row.digest}`))}><p>Clients can pull the image again.</p><//>`],
   ];
   return html`<div class="title"><h2>Blocked images</h2><${BlockImage} done=${live.again} /></div>
-    <${Answer} of=${live} what="blocks">${(/** @type {Confirmation & { blocks: Block[] }} */ found) => html`${pendingWarning(found)}
+    <${Answer} of=${live} what="blocks">${(/** @type {BlockChange & { blocks: Block[] }} */ found) => html`${pendingWarning(found)}
       ${found.blocks.length ? Table({ of: 'Blocked images', columns, rows: found.blocks.slice(0, limit), id: row => row.digest, stacked: true })
         : html`<p class="quiet">No image is blocked.</p>`}
       ${found.blocks.length > limit && html`<button onClick=${() => setLimit(limit * 5)}>Show more blocks</button>`}`}<//>`;

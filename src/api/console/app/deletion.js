@@ -8,14 +8,9 @@ import { Action, Answer, Command, Failure, Loading, Table, Time } from './ui.js'
 import { counted, duration, list, option, sh, short, shortened } from './words.js';
 
 /**
- * @typedef {{tags: string[], manifests: string[], remaining_tags: string[], permanent: boolean, plan: string, since: number,
- *   in_use?: import('./in-use.js').Users}} Report
- * @typedef {{name: string, report: Report}} Deletion
- * @typedef {{report?: Report, problem?: import('./api.js').Problem}} Preview
- * @typedef {{delete: boolean, restore: boolean, roll_back: boolean, replicate: boolean}} Allowed
- * @typedef {{repository: string, digest: string, tags: string[], deleted_by: string, deleted_seconds_ago: number,
- *   seconds_left: number, allowed: Allowed}} Binned
- * @typedef {{manifests: Binned[], last: string | null, in_use?: import('./in-use.js').Users}} BinPage
+ * @import { AllowedActions, Bin, BinnedManifest, DeleteReport } from './schemas.js'
+ * @typedef {{name: string, report: DeleteReport}} Deletion
+ * @typedef {{report?: DeleteReport, problem?: import('./api.js').Problem}} Preview
  */
 
 const MAX_LISTED_ITEMS = 10;
@@ -25,7 +20,7 @@ function Consequences({ name, preview: { report, problem }, setPreview }) {
   useEffect(() => {
     let isOpen = true;
     call('POST', '/deletions', { name, dry_run: true })
-      .then(report => ({ report: /** @type {Report} */ (report) }), problem => ({ problem }))
+      .then(report => ({ report: /** @type {DeleteReport} */ (report) }), problem => ({ problem }))
       .then(preview => isOpen && setPreview(preview));
     return () => {
       isOpen = false;
@@ -108,7 +103,7 @@ function Notice({ children }) {
  */
 export function useDeletion(reload) {
   const [last, setLast] = useState(/** @type {{deletion?: Deletion, canUndo?: boolean, restored?: string, warnings?: string[]}} */ ({}));
-  /** @type {(deletion: Deletion, allowed: Allowed) => void} */
+  /** @type {(deletion: Deletion, allowed: AllowedActions) => void} */
   const onDeleted = (deletion, allowed) => {
     setLast({ deletion, canUndo: allowed.restore });
     reload();
@@ -136,7 +131,7 @@ export function useDeletion(reload) {
 
 /**
  * Returns one row for each deleted tag or untagged manifest.
- * @param {Binned[]} manifests
+ * @param {BinnedManifest[]} manifests
  */
 export const binRows = manifests => manifests.flatMap(entry => (entry.tags.length ? entry.tags : ['']).map(tag => ({
   ...entry,
@@ -147,7 +142,7 @@ export const binRows = manifests => manifests.flatMap(entry => (entry.tags.lengt
 
 /**
  * Lists a repository's recycle bin. Hidden while the bin is empty.
- * @param {{repository: string, page: import('./api.js').Live<BinPage> & import('./pager.js').Steps,
+ * @param {{repository: string, page: import('./api.js').Live<Bin> & import('./pager.js').Steps,
  *   done: (name: string, warnings: string[]) => void}} props
  */
 export function RecycleBin({ repository, page, done }) {

@@ -5,12 +5,7 @@ import { named, useLive } from './api.js';
 import { Command, Table, Time, withCode } from './ui.js';
 import { number, sh, short } from './words.js';
 
-/**
- * @typedef {{ id: string, severity: string, package: string, version: string, fixed_in: string | null }} Finding
- * @typedef {{ digest: string, scanner: string | null, scanned_at_ms: number | null, counts: { count: number, severity: string }[],
- *   findings: Finding[], scans?: { scanner: string, failure: string | null }[], signers: string[], objection: string | null,
- *   decision: string | null, is_container_image: boolean | null }} ScanResult
- */
+/** @import { Finding, ImageVerdict, ImageVerdicts } from './schemas.js' */
 
 const POLL_INTERVAL_MS = 10_000;
 
@@ -26,7 +21,7 @@ const COLUMNS = [
   ['Fixed in', row => row.fixed_in ?? 'no fix'],
 ];
 
-/** @param {ScanResult} image */
+/** @param {ImageVerdict} image */
 function summary({ scanner, scanned_at_ms: at, counts, is_container_image: isScannable }) {
   if (!scanner) return isScannable === false ? 'Needs no scan' : 'Not scanned';
   const found = counts.filter(({ count }) => count).map(({ count, severity }) => `${count} ${severity}`).join(', ');
@@ -39,7 +34,7 @@ function summary({ scanner, scanned_at_ms: at, counts, is_container_image: isSca
  */
 export function Findings({ repository, digest, platforms, isAttachment }) {
   const name = `${repository}@${digest}`;
-  /** @type {import('./api.js').Live<{ images: ScanResult[] }>} */
+  /** @type {import('./api.js').Live<ImageVerdicts>} */
   const live = useLive(`/findings/${named(name)}`, POLL_INTERVAL_MS);
   const [filter, setFilter] = useState({ text: '', fixable: '' });
   const order = Object.keys(platforms);
@@ -52,7 +47,7 @@ export function Findings({ repository, digest, platforms, isAttachment }) {
     const form = new FormData(event.currentTarget);
     setFilter({ text: String(form.get('text')).trim().toLowerCase(), fixable: String(form.get('fixable')) });
   };
-  /** @param {ScanResult} image */
+  /** @param {ImageVerdict} image */
   const group = image => {
     const title = platforms[image.digest] ?? short(image.digest), total = image.counts.reduce((sum, { count }) => sum + count, 0);
     const rows = image.findings.filter(row => (!filter.fixable || row.fixed_in) && `${row.id} ${row.package} ${row.severity}`.toLowerCase().includes(filter.text));

@@ -19,7 +19,7 @@ const utcDate = ms => new Date(ms).toISOString().split('T')[0];
  */
 export function Hold({ repository, digest, me, done }) {
   const mayPlace = me.administers.some(pattern => covers(pattern, repository));
-  /** @type {import('./api.js').Live<{ holds: { repository: string, digest: string, by: string, until_ms: number }[] }>} */
+  /** @type {import('./api.js').Live<import('./schemas.js').Holds>} */
   const live = useLive(mayPlace && '/holds');
   if (!live.data) return Failure(live);
   const hold = live.data.holds.find(hold => hold.repository === repository && hold.digest === digest && hold.until_ms > Date.now());

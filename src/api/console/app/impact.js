@@ -3,19 +3,15 @@
 import { html } from './vendor/preact-htm.js';
 import { counted, list } from './words.js';
 
-/**
- * @typedef {{ unpullable_tags?: string[], truncated?: boolean, unpullable_in_use?: { count: number }, blocked_pushes?: string[],
- *   blocked_tag_reads?: string[], incomplete_images?: Record<string, string[]>,
- *   awaited?: { regions: string[], images: Record<string, string[]> },
- *   blocked_pulls?: Record<string, string>, consumers?: Record<string, keyof typeof PATHS> }} Losses
- */
+/** @import { Impact as Losses, PathState } from './schemas.js' */
 
+/** @type {Partial<Record<PathState, string>>} */
 const PATHS = { none: 'cannot reach any region', unknown: 'has no verified path', shared: 'depends on a load balancer' };
 
 /** @param {Record<string, string[]>} images The tags of each `REPOSITORY@DIGEST`. */
 const imageList = images => html`<ul>${Object.keys(images).map(image => html`<li><a href="#/image/${image}">${image.slice(0, image.indexOf('@') + 20)}</a></li>`)}</ul>`;
 
-/** @param {{ when: string, of?: Losses }} props `when` ends each sentence, as in "without r1". */
+/** @param {{ when: string, of?: Partial<Losses> }} props `when` ends each sentence, as in "without r1". */
 export function Impact({ when, of = {} }) {
   const { unpullable_tags: tags = [], unpullable_in_use: inUse, blocked_pushes: prefixes = [], blocked_tag_reads: reads = [], consumers = {} } = of;
   return html`${prefixes.length > 0 && html`<p class="warning">Pushes to ${list(prefixes)} fail ${when}.</p>`}

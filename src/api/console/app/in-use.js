@@ -32,19 +32,12 @@ export function InUseAtRisk({ region, found }) {
 
 const FALLBACKS = { direct: 'ok', shared: 'depends on the load balancer', unknown: 'unknown', none: 'none' };
 
-/**
- * @typedef {{ regions: Record<string, string>, fallback: keyof typeof FALLBACKS, probes: { address: string, error: ?string }[],
- *   warnings: string[] }} Paths
- * @typedef {{ image: string, reason: string }} Gap
- * @typedef {{ covered: number, total: number, gaps: Gap[], bootstrap: Gap[], unknown?: number, idle_workloads?: Record<string, Gap[]>,
- *   nodes?: ?{ reading: number, unknown: number, total: number } }} Coverage
- * @typedef {{ name: string, paths: Paths, coverage: ?Coverage }} Report
- */
+/** @import { CoverageGap, Report } from './schemas.js' */
 
 /** @param {Report} report */
 function coverageOf({ name, coverage }) {
   if (!coverage) return null;
-  /** @type {import('./ui.js').Column<Gap>[]} */
+  /** @type {import('./ui.js').Column<CoverageGap>[]} */
   const columns = [['Not covered', gap => gap.image], ['Reason', gap => gap.reason]];
   const idle = Object.entries(coverage.idle_workloads ?? {})
     .flatMap(([workload, gaps]) => gaps.map(gap => ({ ...gap, image: `${gap.image} (${workload})` })));
@@ -56,9 +49,9 @@ function coverageOf({ name, coverage }) {
 
 /** @param {{ reports: Report[] }} response */
 function pathTable({ reports }) {
-  const rows = reports.filter(report => report.paths);
+  const rows = reports.flatMap(({ paths, ...report }) => paths ? { ...report, paths } : []);
   if (!rows.length) return null;
-  /** @type {import('./ui.js').Column<Report>[]} */
+  /** @type {import('./ui.js').Column<typeof rows[number]>[]} */
   const columns = [['Kubernetes cluster', row => row.name]];
   for (const region of Object.keys(rows[0].paths.regions)) columns.push([region, row => row.paths.regions[region]]);
   columns.push(['Fallback', row => FALLBACKS[row.paths.fallback]]);

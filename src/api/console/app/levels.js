@@ -1,7 +1,8 @@
 // Maps the status's conditions to the levels that select a symbol, a word and a color.
 
 /**
- * @import { Condition, Effect, Status } from './status.js'
+ * @import { Condition } from './schemas.js'
+ * @import { Effect, Status } from './status.js'
  * @typedef {'critical' | 'degraded' | 'warning' | 'notice' | 'unknown' | 'syncing' | 'ok'} Level
  */
 

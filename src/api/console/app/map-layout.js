@@ -7,7 +7,7 @@
 import { origin, scale } from './land.js';
 
 /**
- * @import { Place } from './status.js'
+ * @import { Place } from './schemas.js'
  * @typedef {{ x: number, y: number }} Point
  * @typedef {[start: Point, control: Point, end: Point]} Curve A quadratic Bézier curve.
  * @typedef {Point & { width: number, height: number }} Box

@@ -13,7 +13,8 @@ import { bytes, list, sh } from './words.js';
  * @import { Curve, Layout, Slot } from './map-layout.js'
  * @import { Link, Rates } from './region-links.js'
  * @import { Description } from './region-state.js'
- * @import { Region, Status } from './status.js'
+ * @import { Region } from './schemas.js'
+ * @import { Status } from './status.js'
  */
 
 /** A diagram of more regions omits its idle links, which would fill the stage. */

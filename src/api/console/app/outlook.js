@@ -5,11 +5,7 @@ import { useLive } from './api.js';
 import { Answer, Time } from './ui.js';
 import { bytes, counted, list } from './words.js';
 
-/**
- * @import { Coverage, Report } from './in-use.js'
- * @typedef {{ name: string, disk_free: number, disk_total: ?number }} Region
- * @typedef {Record<string, ?{ scenario: string, began_ms: number, passed: boolean, checks_not_tested: number }>} LastDrills
- */
+/** @import { Coverage, Region, Report, Status } from './schemas.js' */
 
 const COVERAGE_INTERVAL_MS = 60_000;
 
@@ -33,12 +29,12 @@ const coverageLines = ({ reports }) => reports.length ? reports.map(({ name, cov
 
 /** @param {Region[]} regions */
 function fullest(regions) {
-  const known = regions.flatMap(({ name, disk_free: free, disk_total: total }) => total ? [{ name, free, used: 1 - free / total }] : []);
+  const known = regions.flatMap(({ name, disk_free: free, disk_total: total }) => total ? [{ name, free, used: 1 - (free ?? 0) / total }] : []);
   const [first] = known.sort((a, b) => b.used - a.used);
   return first ? `${first.name}: ${Math.round(100 * first.used)}% used, ${bytes(first.free)} free` : 'Unknown';
 }
 
-/** @param {LastDrills} drills */
+/** @param {Status['last_drills']} drills */
 function drillLines(drills) {
   const never = Object.keys(drills).filter(name => !drills[name]);
   return html`${Object.entries(drills).map(([name, drill]) => drill && html`
@@ -47,9 +43,7 @@ function drillLines(drills) {
     ${never.length > 0 && html`<div>${list(never)}: never</div>`}`;
 }
 
-/**
- * @param {{ status: { regions: Region[], expiries?: unknown[], last_backup_ms: ?number, last_drills?: LastDrills }, isAdmin: boolean }} props
- */
+/** @param {{ status: Status, isAdmin: boolean }} props */
 export function Outlook({ status: { regions, expiries, last_backup_ms: backup, last_drills: drills }, isAdmin }) {
   const reports = useLive(isAdmin && '/in-use', COVERAGE_INTERVAL_MS);
   return html`<dl class="facts outlook">

@@ -7,7 +7,7 @@ import { commandOf, list, option, sh } from './words.js';
 
 /**
  * @import { Fields } from './ui.js'
- * @typedef {{ pattern: string, rights: string[], expires_at_ms?: number | null }} Grant
+ * @import { Grant } from './schemas.js'
  * @typedef {{ kind: string, name: string, owner?: string | null }} Grantee An account, or a group with the kind `group`.
  * @typedef {{ grantee: Grantee, pattern: string }} AdminGrant
  * @typedef {{ administers: string[], names: string[], adminGrants: AdminGrant[] }} Me

@@ -5,11 +5,7 @@ import { call } from './api.js';
 import { Action } from './ui.js';
 import { counted, sh, short } from './words.js';
 
-/**
- * @typedef {{administers: string[], kind: string | null, permissions: {pattern: string, rights: string[]}[]}} Me
- * @typedef {{repository: string, tag: string | null, digest: string, previous: string | null, attachments: number,
- *   changed: boolean}} Copied
- */
+/** @import { CopiedImage, WhoAmI } from './schemas.js' */
 
 const PUSH_RIGHTS = ['admin', 'push', 'create', 'overwrite'];
 /** The server works on each attempt for 30 seconds, so attempts need no backoff. */
@@ -17,7 +13,7 @@ const MAX_COPY_ATTEMPTS = 20;
 
 /**
  * Returns whether the user may push to any repository. The server checks the chosen destination.
- * @param {Me} me
+ * @param {WhoAmI} me
  */
 export const mayPromote = me => !me.kind || me.permissions.some(grant => grant.rights.some(right => PUSH_RIGHTS.includes(right)));
 
@@ -28,7 +24,7 @@ const destination = ({ repository = '', tag = '' }) => [repository.trim() || 'RE
  * Repeats the request while the server is still fetching layers, until the user closes the dialog.
  * @param {{source: string, destination: string}} request
  * @param {() => boolean} isOpen
- * @returns {Promise<Copied>}
+ * @returns {Promise<CopiedImage>}
  */
 async function copy(request, isOpen) {
   for (let attempt = 1; ; attempt++) {
@@ -41,7 +37,7 @@ async function copy(request, isOpen) {
   }
 }
 
-/** @param {Copied} copied */
+/** @param {CopiedImage} copied */
 function result({ repository, tag, digest, previous, attachments, changed }) {
   const name = tag ? `${repository}:${tag}` : `${repository}@${digest}`;
   const link = html`<a class="step" href="#/image/${name}">${name}</a>`;

@@ -9,7 +9,8 @@ import { counted, duration } from './words.js';
 
 /**
  * @import { Level } from './levels.js'
- * @import { Availability, Condition, Region, Status } from './status.js'
+ * @import { Availability, Condition, Region } from './schemas.js'
+ * @import { Status } from './status.js'
  * @typedef {{ text: string, level: Level }} Fact
  * @typedef {{ level: Level, problems: string[], replication: string[] }} Description
  */
@@ -34,9 +35,14 @@ const COMPLETENESS_UNKNOWN = { text: 'completeness unknown', level: 'unknown' };
 /** @type {(conditions: Condition[], codes: string[]) => boolean} */
 const hasCode = (conditions, codes) => conditions.some(({ code }) => codes.includes(code));
 
+/**
+ * Returns the regions that a condition names. The status has them only in the subject, whose format a test in `console/mod.rs` checks.
+ * @param {Condition} condition
+ */
+const regionsOf = ({ subject }) => subject.match(/^region (.*)/)?.[1].split(', ') ?? [];
+
 /** @type {(name: string, status: Status) => Condition[]} */
-const conditionsAbout = (name, status) =>
-  status.conditions.filter(({ subject }) => subject.match(/^region (.*)/)?.[1].split(', ').includes(name));
+const conditionsAbout = (name, status) => status.conditions.filter(condition => regionsOf(condition).includes(name));
 
 /** @type {(region: Region, status: Status) => boolean} */
 const isRemote = ({ name }, { remote_regions: remote = {} }) => Object.hasOwn(remote, name);

@@ -7,12 +7,9 @@ import { bytes, counted, duration, number, sh } from './words.js';
 
 /**
  * @import { Column, Fields } from './ui.js'
- * @typedef {{ is_running: boolean, error: string | null, images: number, copied: number, bytes: number, different: number,
- *   differences: { image: string, why: string }[] }} Report
- * @typedef {{ report: Report, has_failed: boolean, is_overdue: boolean, last_success_ms: number | null, next_run_ms: number | null }} Status
- * @typedef {{ remote: string, prefix: string, only: string[], except: string[], platforms: string[], every_seconds: number | null,
- *   cron: string | null, user: string | null, overwrite: boolean, only_new: boolean }} Settings
- * @typedef {Settings & { name: string, direction: string, paused: boolean, labels: string[], status: Status }} Rule
+ * @import { ReplicationRule, ReplicationRules } from './schemas.js'
+ * @typedef {Pick<ReplicationRule, 'remote' | 'prefix' | 'only' | 'except' | 'platforms' | 'every_seconds' | 'cron' | 'user' | 'overwrite'
+ *   | 'only_new'>} Settings The settings that the form offers.
  */
 
 const POLL_INTERVAL_MS = 3000;
@@ -94,7 +91,7 @@ function Add({ done }) {
     ${settingsFields(fields, DEFAULTS)}`}<//>`;
 }
 
-/** @param {{ rule: Rule, done: () => void }} props */
+/** @param {{ rule: ReplicationRule, done: () => void }} props */
 function Actions({ rule, done }) {
   // Polling must not change the values that the form is compared with.
   const [before, setBefore] = useState(rule);
@@ -113,7 +110,7 @@ function Actions({ rule, done }) {
       run=${() => call('DELETE', path).then(() => null)}><p>A run in progress is canceled. Copied images are kept.</p><//></div>`;
 }
 
-/** @param {Rule} rule */
+/** @param {ReplicationRule} rule */
 function status({ paused, status: { report, has_failed: hasFailed, is_overdue: isOverdue, last_success_ms: succeededAt } }) {
   /** @type {[unknown, string, string][]} */
   const badges = [[report.is_running, 'running', ''], [paused, 'paused', ''], [isOverdue, 'overdue', 'ill'], [hasFailed, 'failed', 'bad'],
@@ -127,9 +124,9 @@ function status({ paused, status: { report, has_failed: hasFailed, is_overdue: i
 }
 
 export default function ReplicationPage() {
-  /** @type {import('./api.js').Live<{ rules: Rule[] }>} */
+  /** @type {import('./api.js').Live<ReplicationRules>} */
   const live = useLive('/replication-rules', POLL_INTERVAL_MS);
-  /** @type {Column<Rule>[]} */
+  /** @type {Column<ReplicationRule>[]} */
   const columns = [
     ['Rule', rule => rule.name, 'tag'],
     ['Remote', ({ direction, remote, prefix, only, except, platforms, labels }) => html`${direction === 'export' ? 'Export to' : 'Import from'} ${remote}

@@ -9,12 +9,7 @@ import { counted, number, sh } from './words.js';
 /**
  * @import { Problem } from './api.js'
  * @import { Column, Fields } from './ui.js'
- * @typedef {{ reference: string, due_at_ms: number | null }} Deletion
- * @typedef {{ tags: number | null, total_tags: number, needs_confirmation: boolean, items: Deletion[] }} Deletions
- * @typedef {Record<string, { value: string, from: string | null }>} Effective
- * @typedef {{ effective: Effective, warnings: string[], deletions?: Deletions }} Change
- * @typedef {{ prefix: string, set: Record<string, string>, effective: Effective, editable_keys: string[], preview?: Change }} Policy
- * @typedef {{ repositories: number, is_capped: boolean, suggestion: string | null }} Coverage
+ * @import { NameLookup, PlannedDeletion, PolicyAt, PolicyChange } from './schemas.js'
  * @typedef {{ key: string, title: string, label: string, help: string }} Rule
  * @typedef {{ prefix: string, key: string, value: string }} Proposal A policy change. An empty value unsets the key.
  */
@@ -38,7 +33,7 @@ const MAX_LISTED_DELETIONS = 500;
 const warningsOr = (warnings, otherwise) => warnings.length ? warnings.map(warning => html`<p class="warning response">${withCode(warning)}</p>`)
   : html`<p>${otherwise}</p>`;
 
-/** @param {{ prefix: string, coverage: Coverage, warnings: string[] }} props */
+/** @param {{ prefix: string, coverage: NameLookup, warnings: string[] }} props */
 function AccessPreview({ prefix, coverage: { repositories, is_capped: isCapped, suggestion }, warnings }) {
   const covered = repositories ? `${isCapped ? 'more than ' : ''}${counted(repositories, 'repository', 'repositories')}` : 'no repository yet';
   return html`<p class="response"><strong>${prefix} covers ${covered}.</strong>${suggestion && ` Did you mean ${suggestion.replace(/\/\*$/, '')}?`}</p>
@@ -46,7 +41,7 @@ function AccessPreview({ prefix, coverage: { repositories, is_capped: isCapped, 
     <p class="quiet">The policy also applies to repositories that are created later.</p>`;
 }
 
-/** @param {{ prefix: string, key: string, change: Change }} props */
+/** @param {{ prefix: string, key: string, change: PolicyChange }} props */
 function Preview({ prefix, key, change: { effective, warnings, deletions } }) {
   if (SIGNATURE_KEYS.includes(key)) return warningsOr(warnings, 'The change blocks no tag that can be pulled now.');
   const items = deletions?.items ?? [];
@@ -59,7 +54,7 @@ function Preview({ prefix, key, change: { effective, warnings, deletions } }) {
     summary = !isOff ? 'The deletions could not be determined.'
       : key === 'immutable' ? 'This prefix has no tag retention rule.' : 'This rule deletes nothing.';
   }
-  /** @type {Column<Deletion>[]} */
+  /** @type {Column<PlannedDeletion>[]} */
   const columns = [['Image', item => item.reference, 'wrap'], ['Due', item => item.due_at_ms ? Time({ at: item.due_at_ms }) : 'next run']];
   return html`<p><strong>${summary}</strong></p>
     ${from && from !== prefix && html`<p>${prefix} would inherit <code>${key}=${value}</code> from ${from}.</p>`}
@@ -81,15 +76,15 @@ export const savePolicy = ({ prefix, key, value }) => (value ? call('PUT', `/pol
 
 /** Returns a dialog's preview of a policy change: `view` renders it, and `covers` returns whether it shows the given proposal. */
 export function usePreview() {
-  const [preview, setPreview] = useState(/** @type {{ path?: string, change?: Change, coverage?: Coverage, problem?: Problem }} */ ({}));
+  const [preview, setPreview] = useState(/** @type {{ path?: string, change?: ?PolicyChange, coverage?: NameLookup, problem?: Problem }} */ ({}));
   /** @param {Proposal} proposal */
   const pathOf = ({ prefix, key, value }) => `/policies/${named(prefix)}?${new URLSearchParams(value ? { set: `${key}=${value}` } : { unset: key })}`;
   /** @param {Proposal} proposal */
   const evaluate = async proposal => {
-    const { prefix, preview: change } = /** @type {Policy} */ (await call('GET', pathOf(proposal)));
+    const { prefix, preview: change } = /** @type {PolicyAt} */ (await call('GET', pathOf(proposal)));
     if (!ACCESS_KEYS.includes(proposal.key)) return { change };
     const query = new URLSearchParams({ name: prefix === '*' ? prefix : `${prefix}/*` });
-    return { change, coverage: /** @type {Coverage} */ (await call('GET', `/names?${query}`)) };
+    return { change, coverage: /** @type {NameLookup} */ (await call('GET', `/names?${query}`)) };
   };
   /** @param {Proposal} proposal */
   const load = async proposal => {
@@ -113,11 +108,12 @@ export function usePreview() {
   return { view, reset: () => setPreview({}), covers: (/** @type {Proposal} */ proposal) => preview.path === pathOf(proposal) && Boolean(preview.change) };
 }
 
-/** @param {{ policy: Policy, rule: Rule, done: () => void }} props */
+/** @param {{ policy: PolicyAt, rule: Rule, done: () => void }} props */
 function Edit({ policy: { prefix, set }, rule, done }) {
   const { key } = rule, preview = usePreview();
+  const current = /** @type {string | undefined} */ (set[key]);
   // Polling must not change the selection in an open form.
-  const [stored, setStored] = useState(set[key]);
+  const [stored, setStored] = useState(current);
   /** @param {Fields} fields */
   const proposal = fields => ({ prefix, key, value: readValue(key, fields) });
   /** @param {Fields} fields */
@@ -128,7 +124,7 @@ function Edit({ policy: { prefix, set }, rule, done }) {
     submitLabel: 'Save',
     title: `Edit retention of ${rule.title.toLowerCase()} for ${prefix === '*' ? 'all repositories' : prefix}`,
     opened: () => {
-      setStored(set[key]);
+      setStored(current);
       preview.reset();
     },
     ready: fields => preview.covers(proposal(fields)),
@@ -151,7 +147,7 @@ export const ownPrefixes = me => me.administers.filter(pattern => pattern.endsWi
 export function Retention({ prefix, me, done }) {
   const own = ownPrefixes(me);
   const shown = prefix || own[0];
-  const live = /** @type {import('./api.js').Live<Policy>} */ (useLive(shown && `/policies/${named(shown)}`, 10000));
+  const live = /** @type {import('./api.js').Live<PolicyAt>} */ (useLive(shown && `/policies/${named(shown)}`, 10000));
   if (!shown) return null;
   /** @param {SubmitEvent & { target: HTMLFormElement }} event */
   const select = event => {
@@ -162,7 +158,7 @@ export function Retention({ prefix, me, done }) {
     live.again();
     done();
   };
-  /** @param {Policy} policy */
+  /** @param {PolicyAt} policy */
   const rules = policy => {
     const mayEdit = policy.editable_keys.includes('keep');
     /** @type {Column<Rule>[]} */

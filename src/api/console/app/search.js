@@ -6,11 +6,7 @@ import { Pager, usePage } from './pager.js';
 import { Answer, Command, Table, Time } from './ui.js';
 import { list, option, sh, short } from './words.js';
 
-/**
- * @typedef {{ repository: string, digest: string, tags: string[], indexes: { tags: string[] }[], has_more_references: boolean,
- *   in_recycle_bin: boolean, subject: string | null, status: string | null, findings: import('./findings.js').Finding[] }} Found
- * @typedef {{ images: Found[], last: string | null, oldest_scan_at_ms: number | null, in_use?: import('./in-use.js').Users }} Results
- */
+/** @import { FoundImage, SearchResults } from './schemas.js' */
 
 const PAGE_SIZE = 100;
 /** @type {Record<string, string>} */
@@ -22,7 +18,7 @@ const STATUSES = { truncated: 'unknown: findings truncated', scan_failed: 'unkno
  */
 const isVulnerabilityId = text => /^(CVE-\d{4}-\d{4,}|GHSA(-\w{4}){3})$/i.test(text) || /^[A-Z]{2,}-\d{4}[-:]\d+$/.test(text);
 
-/** @param {Found} image */
+/** @param {FoundImage} image */
 function references({ repository, tags, indexes, subject, in_recycle_bin: isDeleted, has_more_references: hasMore }) {
   if (isDeleted) return 'in the recycle bin';
   /** @param {string} note @returns {(tag: string) => unknown} */
@@ -34,9 +30,9 @@ function references({ repository, tags, indexes, subject, in_recycle_bin: isDele
 /** @param {{ text: string }} props */
 export function ImageSearch({ text }) {
   const cve = isVulnerabilityId(text) && text.replace(/^(cve|ghsa)/i, name => name.toUpperCase());
-  /** @type {ReturnType<typeof usePage<Results>>} */
+  /** @type {ReturnType<typeof usePage<SearchResults>>} */
   const page = usePage(`/search?limit=${PAGE_SIZE}&${new URLSearchParams(cve ? { cve } : { name: text })}`);
-  /** @type {import('./ui.js').Column<Found>[]} */
+  /** @type {import('./ui.js').Column<FoundImage>[]} */
   const columns = [
     ['Repository', row => html`<a href="#/images/${row.repository}">${row.repository}</a>`, 'tag'],
     ['Tags', references],
@@ -49,7 +45,7 @@ export function ImageSearch({ text }) {
     columns.push(['Status', row => html`${row.status === 'affected' ? html`<span class="badge bad">affected</span>` : STATUSES[row.status ?? ''] ?? row.status}
       ${row.findings.map(finding => html`<div class="quiet">${finding.package} ${finding.version}, ${finding.fixed_in ? `fixed in ${finding.fixed_in}` : 'no fix'}</div>`)}`]);
   }
-  /** @param {Results} results */
+  /** @param {SearchResults} results */
   const results = ({ images, oldest_scan_at_ms: oldestScan }) => {
     // A name also matches each platform and signature of an image, which would repeat it.
     const rows = cve || /sha\d+[:-]/i.test(text) ? images : images.filter(image => image.tags.some(tag => !parseAttachedTag(tag)));

@@ -13,11 +13,7 @@ import { Answer, Command, Table, Time } from './ui.js';
 import { bytes, counted, sh, short } from './words.js';
 
 /**
- * @typedef {{tag: string, digest: string, bytes: number | null, platforms: string[], pushed_at_ms: number, pushed_by: string,
- *   complete_in: string[], pulled_at_ms: number | null, badges?: import('./badges.js').BadgeFacts}} TagRow
- * @typedef {{description: string, manifests: number, pushed_at_ms: number | null, pulled_at_ms: number | null, tags: TagRow[],
- *   allowed: import('./deletion.js').Allowed, is_public?: boolean, has_anonymous_networks?: boolean,
- *   is_frozen?: boolean, last: string | null}} TagPage
+ * @import { ImageRow, RepositoryShown, WhoAmI } from './schemas.js'
  * @typedef {Event & {currentTarget: {value: string}}} FieldEvent
  */
 
@@ -40,7 +36,7 @@ export function useDebounced(text) {
 }
 
 /**
- * @param {{name: string, page: TagPage, me: import('./promote.js').Me, reload: () => void,
+ * @param {{name: string, page: RepositoryShown, me: WhoAmI, reload: () => void,
  *   onDeleted: ReturnType<typeof useDeletion>['onDeleted']}} props
  */
 function Tags({ name, page: { tags, allowed }, me, reload, onDeleted }) {
@@ -48,7 +44,7 @@ function Tags({ name, page: { tags, allowed }, me, reload, onDeleted }) {
   const entries = tags.map(row => ({ ...row, attachment: parseAttachedTag(row.tag) }));
   // An attachment keeps its own row if its image is untagged, deleted or on another page.
   const rows = entries.filter(({ attachment }) => !attachment || !entries.some(row => !row.attachment && row.digest === attachment.subject));
-  /** @param {TagRow} image */
+  /** @param {ImageRow} image */
   const attachments = image => entries.filter(row => row.attachment?.subject === image.digest)
     .map(row => html`<div class="quiet">↳ <a href="#/image/${name}:${row.tag}">${row.attachment?.kind}</a></div>`);
   /** @type {import('./ui.js').Column<typeof rows[number]>[]} */
@@ -72,10 +68,10 @@ function Tags({ name, page: { tags, allowed }, me, reload, onDeleted }) {
       ${allowed.delete && !row.badges?.immutable && !row.badges?.held && html`
         <${Delete} label="Delete …" name="${name}:${row.tag}" kind=${row.attachment?.kind} done=${deleted} />`}<//>`]);
   }
-  return html`<${Table} stacked of="Tags of ${name}" columns=${columns} rows=${rows} id=${(/** @type {TagRow} */ row) => row.tag} />${pulls.note}`;
+  return html`<${Table} stacked of="Tags of ${name}" columns=${columns} rows=${rows} id=${(/** @type {ImageRow} */ row) => row.tag} />${pulls.note}`;
 }
 
-/** @param {{page: TagPage}} props */
+/** @param {{page: RepositoryShown}} props */
 export function Visibility({ page }) {
   const rule = page.is_public ? 'Anyone can pull without logging in.'
     : `Pulls require permission${page.has_anonymous_networks ? ', except from the networks in the anonymous-from policy' : ''}.`;
@@ -88,7 +84,7 @@ export const visibilityBadge = isPublic => html`<span class=${isPublic ? 'badge 
 
 /**
  * Keeps the last page while a search loads or matches nothing, so that the search box does not move.
- * @param {{name: string, latest?: TagPage, isSearching: boolean}} props
+ * @param {{name: string, latest?: RepositoryShown, isSearching: boolean}} props
  */
 function Summary({ name, latest, isSearching }) {
   const kept = useRef(latest);
@@ -102,15 +98,15 @@ function Summary({ name, latest, isSearching }) {
       ${' '}The last pull of each image is accurate to a day.</p>`;
 }
 
-/** @param {{name: string, me: import('./promote.js').Me}} props */
+/** @param {{name: string, me: WhoAmI}} props */
 export function Repository({ name, me }) {
   const [typed, setTyped] = useState('');
   const [sort, setSort] = useState('newest');
   const search = useDebounced(typed.trim());
-  /** @type {ReturnType<typeof usePage<TagPage>>} */
+  /** @type {ReturnType<typeof usePage<RepositoryShown>>} */
   const tags = usePage(`/repositories/${named(name)}?limit=${PAGE_SIZE}&badges=true&sort=${sort}&search=${encodeURIComponent(search)}`,
     REFRESH_INTERVAL_MS);
-  /** @type {ReturnType<typeof usePage<import('./deletion.js').BinPage>>} */
+  /** @type {ReturnType<typeof usePage<import('./schemas.js').Bin>>} */
   const bin = usePage(`/bin?limit=${PAGE_SIZE}&repository=${encodeURIComponent(name)}`);
   const { notice, isDeleted, onDeleted, onRestored } = useDeletion(() => {
     tags.again();
@@ -129,7 +125,7 @@ export function Repository({ name, me }) {
       <label>Sort by<select value=${sort} onChange=${(/** @type {FieldEvent} */ event) => setSort(event.currentTarget.value)}>
         ${Object.entries(ORDERS).map(([value, label]) => html`<option value=${value}>${label}</option>`)}</select></label></form>
     ${isEmptied ? html`<p>This repository has no images.</p>` : html`
-      <${Answer} of=${isMissing ? { problem: tags.problem } : tags} what=${name}>${(/** @type {TagPage} */ page) => html`
+      <${Answer} of=${isMissing ? { problem: tags.problem } : tags} what=${name}>${(/** @type {RepositoryShown} */ page) => html`
         ${page.tags.length ? html`<${Tags} name=${name} page=${page} me=${me} reload=${tags.again} onDeleted=${onDeleted} />`
           : html`<p>${empty}</p>`}`}<//>
       <${Pager} page=${tags} of="tags" />`}
