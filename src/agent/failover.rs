@@ -7,7 +7,8 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use crate::util::http_client::describe_chain;
+use crate::net::probe;
+use crate::util::http_client::describe_error;
 
 /// The interval between probes, and the timeout of each.
 pub const PROBE_INTERVAL: Duration = Duration::from_secs(3);
@@ -89,10 +90,10 @@ impl Failover {
 
 async fn check(http: &reqwest::Client, url: &str) -> Health {
     let request = http.get(format!("{url}/healthz?for=fresh"));
-    match request.timeout(PROBE_INTERVAL).send().await {
-        Ok(response) if response.status().is_success() => Health::Fresh,
+    match probe::connect(request.timeout(PROBE_INTERVAL), describe_error).await {
+        Ok(identity) if identity.status.is_success() => Health::Fresh,
         Ok(_) => Health::Responding,
-        Err(error) if describe_chain(&error).contains("UnknownIssuer") => Health::Responding,
+        Err(failure) if failure.has_unknown_ca() => Health::Responding,
         Err(_) => Health::Dead,
     }
 }

@@ -9,7 +9,8 @@ use serde::{Deserialize, Serialize};
 
 use crate::agent::node_files::RuntimeConfig;
 use crate::model::node_survey::{CLIENT_HEADER, NodeLogin};
-use crate::util::http_client::describe_chain;
+use crate::net::probe::{self, Identity, ProbeFailure};
+use crate::util::http_client::describe_error;
 
 const TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -33,41 +34,39 @@ impl Observation {
         http: &reqwest::Client,
         servers: &[String],
     ) -> Observation {
-        let request = async |server: &String| {
-            let send = || {
-                http.get(format!("{server}/healthz"))
-                    .timeout(TIMEOUT)
-                    .send()
-            };
-            // One lost packet must not mark the server as unreachable until the next observation.
-            match send().await {
-                Err(_) => send().await,
-                response => response,
-            }
-        };
         let mut observation = Observation {
             config,
             ..Observation::default()
         };
-        for (server, response) in servers
-            .iter()
-            .zip(join_all(servers.iter().map(request)).await)
-        {
-            match response {
-                Ok(response) => {
-                    let header = response.headers().get(CLIENT_HEADER);
-                    let source = header
-                        .and_then(|it| it.to_str().ok())
-                        .map(|it| it.parse().ok());
-                    observation
-                        .sources
-                        .extend(source.map(|it| (server.clone(), it)));
+        let results = join_all(servers.iter().map(|server| check(http, server))).await;
+        for (server, result) in servers.iter().zip(results) {
+            match result {
+                Ok(identity) => {
+                    if let Some(header) = identity.headers.get(CLIENT_HEADER)
+                        && let Ok(source) = header.to_str()
+                    {
+                        observation
+                            .sources
+                            .insert(server.clone(), source.parse().ok());
+                    }
                 }
                 // The node may trust a CA that this Pod does not know.
-                Err(error) if describe_chain(&error).contains("UnknownIssuer") => {}
+                Err(failure) if failure.has_unknown_ca() => {}
                 Err(_) => drop(observation.unreachable.insert(server.clone())),
             }
         }
         observation
+    }
+}
+
+async fn check(http: &reqwest::Client, server: &str) -> Result<Identity, ProbeFailure> {
+    let connect = || {
+        let request = http.get(format!("{server}/healthz")).timeout(TIMEOUT);
+        probe::connect(request, describe_error)
+    };
+    // One lost packet must not mark the server as unreachable until the next observation.
+    match connect().await {
+        Err(_) => connect().await,
+        identity => identity,
     }
 }

@@ -5,9 +5,6 @@
 use std::io;
 use std::path::PathBuf;
 
-/// The owner in the error of a node that would create a cluster on a used blob store.
-pub(crate) const ANOTHER_CLUSTER: &str = "another cluster";
-
 /// An error that prevents the blob store from opening.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
@@ -24,6 +21,9 @@ pub enum OpenError {
     Unused(String),
     #[error("{name} belongs to {owner}, so this node has left it unchanged")]
     PrefixInUse { name: String, owner: String },
+    /// The node would create a cluster on a used blob store.
+    #[error("{0} belongs to another cluster, so this node has left it unchanged")]
+    OtherCluster(String),
     #[error(
         "cannot adopt {name} because its owner, {owner}, {reason}; give this cluster its own \
          prefix for each region"

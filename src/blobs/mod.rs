@@ -43,7 +43,6 @@ pub(crate) use disk::quarantine::Quarantined;
 pub(crate) use disk::space::{HEADROOM_BYTES, SpaceNeed, SpaceRequest};
 pub(crate) use disk::verify::{Verification, VerificationResult};
 pub(crate) use disk_cache::failure::Failure;
-pub(crate) use error::ANOTHER_CLUSTER;
 pub(crate) use error::{OpenError, ReadError};
 pub(crate) use incoming::assembly::{Assembly, CopyError};
 pub(crate) use incoming::range_set::RangeSet;

@@ -25,6 +25,7 @@ use crate::model::endpoint::{Download, Endpoint};
 use crate::net::remote::Remote;
 use crate::util::locks::Locked;
 use crate::util::proxy;
+use crate::util::request_failure::RequestFailure;
 use crate::util::terminal::escape_line;
 
 /// The default request timeout. Allows for a server that holds a write during a leader election.
@@ -275,7 +276,10 @@ impl Client {
         body: serde_json::Result<Option<Value>>,
     ) -> Result<BufferedResponse, Failure> {
         let body = body.map_err(|error| Failure::failed("encode the request", &error))?;
-        let (mut errors, mut unavailable) = (Vec::new(), None);
+        let mut errors = Vec::new();
+        let mut causes = Vec::new();
+        let mut proxy_hint = None;
+        let mut unavailable = None;
         for server in self.responsive_first() {
             let mut request = self
                 .request(method.clone(), &format!("{server}{path}"))
@@ -317,12 +321,17 @@ impl Client {
                         1 => &self.cluster,
                         _ => server,
                     };
-                    errors.push(format!("{name}: {}", root_cause(&error)))
+                    errors.push(format!("{name}: {}", root_cause(&error)));
+                    causes.push(RequestFailure::of(&error));
+                    if proxy::used_by(&error).is_some() {
+                        proxy_hint = Some("check the proxy, or add the server's host to NO_PROXY");
+                    }
                 }
                 Err(error) => return Err(unknown_outcome(server, &root_cause(&error))),
             }
         }
-        unavailable.ok_or_else(|| no_response(&errors.join("; ")))
+        unavailable
+            .ok_or_else(|| no_response(&errors.join("; "), connection_hint(&causes).or(proxy_hint)))
     }
 }
 
@@ -337,44 +346,45 @@ fn unknown_outcome(server: &str, cause: &str) -> Failure {
 }
 
 /// Returns the failure for when no server responded. `errors` describes how each one failed.
-pub fn no_response(errors: &str) -> Failure {
-    Failure::no_server(format!("no server responded ({errors})"), next_step(errors))
+pub fn no_response(errors: &str, hint: Option<&str>) -> Failure {
+    Failure::no_server(
+        format!("no server responded ({errors})"),
+        hint.unwrap_or(
+            "start a server, or specify a running one with `--server URL[,URL…]` or `roadstead login HOST[:PORT]`",
+        ),
+    )
 }
 
-/// Suggests a fix based on well-known error messages of rustls, hyper and the operating system.
-fn next_step(errors: &str) -> &'static str {
-    let steps = [
+/// Suggests a fix for the most specific of the reasons why the servers did not respond.
+pub(crate) fn connection_hint(causes: &[RequestFailure]) -> Option<&'static str> {
+    let hints = [
         (
-            "UnknownIssuer",
+            RequestFailure::UnknownCa,
             "pass the CA certificate that signed the server certificate with `--cacert FILE`",
         ),
         (
-            "CaUsedAsEndEntity",
+            RequestFailure::SelfSigned,
             "the server's certificate is self-signed; pass that certificate with `--cacert FILE`",
         ),
         (
-            "InvalidContentType",
+            RequestFailure::NoTls,
             "the server does not use TLS; use an http:// address",
         ),
         (
-            "invalid HTTP version",
+            RequestFailure::UnexpectedTls,
             "the server appears to use TLS; use an https:// address",
         ),
         (
-            "Permission denied",
+            RequestFailure::PermissionDenied,
             "the node runs as a different user; run this command as that user or as root",
         ),
-        (proxy::INVALID_PROXY, "correct or unset the variable"),
         (
-            "through the proxy",
-            "check the proxy, or add the server's host to NO_PROXY",
+            RequestFailure::InvalidProxy,
+            "correct or unset the variable",
         ),
     ];
-    let step = steps.iter().find(|(pattern, _)| errors.contains(pattern));
-    step.map_or(
-        "start a server, or specify a running one with `--server URL[,URL…]` or `roadstead login HOST[:PORT]`",
-        |(_, step)| step,
-    )
+    let found = hints.iter().find(|(cause, _)| causes.contains(cause));
+    found.map(|(_, hint)| *hint)
 }
 
 /// A fully read response, and the server that sent it.
@@ -466,31 +476,28 @@ fn status_failure(server: &str, status: StatusCode, body: &[u8]) -> Failure {
     } else {
         Failure::other
     };
-    match serde_json::from_slice::<ErrorBody>(body) {
-        Ok(ErrorBody { error }) if error.code == STILL_FETCHING => {
-            Failure::pending(error.message, error.next)
-        }
-        Ok(ErrorBody { error }) if REFUSAL_STATUSES.contains(&status) => {
-            Failure::refused(error.message, error.next)
-        }
-        Ok(ErrorBody { error }) if status == StatusCode::NOT_FOUND => {
-            Failure::other(error.message, error.next)
-        }
-        Ok(ErrorBody { error }) => failure(
-            format!("{server} returned {status}: {}", error.message),
-            error.next,
-        ),
-        Err(_) if TRANSIENT_STATUSES.contains(&status) => failure(
-            format!("{server} returned {status}"),
+    let Ok(ErrorBody { error }) = serde_json::from_slice(body) else {
+        let hint = if TRANSIENT_STATUSES.contains(&status) {
             "the region behind this address may be down, or its load balancer cannot reach it; try \
              again, or pass a region's own address with `--server`"
-                .to_owned(),
-        ),
-        Err(_) => failure(
-            format!("{server} returned {status}"),
-            "check that `--server` points to the registry address of a Roadstead node".to_owned(),
-        ),
-    }
+        } else {
+            "check that `--server` points to the registry address of a Roadstead node"
+        };
+        return failure(format!("{server} returned {status}"), hint.to_owned());
+    };
+    let failure = if error.code == STILL_FETCHING {
+        Failure::pending(error.message, error.next)
+    } else if REFUSAL_STATUSES.contains(&status) {
+        Failure::refused(error.message, error.next)
+    } else if status == StatusCode::NOT_FOUND {
+        Failure::other(error.message, error.next)
+    } else {
+        failure(
+            format!("{server} returned {status}: {}", error.message),
+            error.next,
+        )
+    };
+    failure.with_api_code(error.code)
 }
 
 /// Returns the innermost cause, such as `Connection refused`, which is the most informative.
@@ -530,6 +537,18 @@ mod tests {
                     .is_none_or(|failure| failure.message().contains(status.as_str()))
             );
         }
+    }
+
+    #[test]
+    fn a_failure_keeps_the_code_of_its_response() {
+        let body = br#"{"error": {"code": "NAME_UNKNOWN", "message": "", "next": ""}}"#;
+        let failure = status_failure("", StatusCode::NOT_FOUND, body).with_next_step("retry");
+        assert_eq!(failure.api_code(), Some("NAME_UNKNOWN"));
+        assert_eq!(failure.body().error.code, "FAILED");
+        assert_eq!(
+            status_failure("", StatusCode::NOT_FOUND, b"").api_code(),
+            None
+        );
     }
 
     #[test]

@@ -11,6 +11,7 @@ pub struct Failure {
     kind: Kind,
     message: String,
     next_step: String,
+    api_code: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -56,6 +57,7 @@ impl Failure {
             kind,
             message: message.into(),
             next_step: next_step.into(),
+            api_code: None,
         }
     }
 
@@ -103,7 +105,18 @@ impl Failure {
 
     /// Replaces the next step.
     pub fn with_next_step(self, next_step: impl Into<String>) -> Failure {
-        Failure::new(self.kind, self.message, next_step)
+        let next_step = next_step.into();
+        Failure { next_step, ..self }
+    }
+
+    pub(super) fn with_api_code(self, code: String) -> Failure {
+        let api_code = Some(code);
+        Failure { api_code, ..self }
+    }
+
+    /// Returns the code of the admin API's error response, if that caused the failure.
+    pub fn api_code(&self) -> Option<&str> {
+        self.api_code.as_deref()
     }
 
     /// Exit code 3: no server responded.

@@ -2,6 +2,6 @@
 
 pub mod certs;
 pub mod peers;
+pub(crate) mod probe;
 pub(crate) mod remote;
 pub mod server;
-pub(crate) mod url_check;

@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use crate::api::ops::Health;
 use crate::blobs::foreign::{self, Writer};
-use crate::blobs::{ANOTHER_CLUSTER, Bucket, OpenError};
+use crate::blobs::{Bucket, OpenError};
 use crate::consensus::Metadata;
 use crate::model::lineage::Kinship;
 use crate::model::topology::NodeId;
@@ -48,11 +48,7 @@ pub(super) async fn other_writers(
 
 /// Returns the error of a founder that finds the store of `writer`.
 pub(super) fn refusal(writer: Writer) -> NodeError {
-    OpenError::PrefixInUse {
-        name: writer.location,
-        owner: ANOTHER_CLUSTER.to_owned(),
-    }
-    .into()
+    OpenError::OtherCluster(writer.location).into()
 }
 
 /// Returns whether the node adopts the stores of `writers`, and marks `root` if they are foreign.

@@ -128,9 +128,7 @@ impl NodeError {
                 "check blobs.store and blobs.endpoint, and that the credentials in the environment \
                  can list, read, write and delete objects; this node's log shows each attempt"
             }
-            NodeError::Blobs(blobs::OpenError::PrefixInUse { owner, .. })
-                if owner == blobs::ANOTHER_CLUSTER =>
-            {
+            NodeError::Blobs(blobs::OpenError::OtherCluster(_)) => {
                 "if this node has lost its metadata, keep those blobs and run `roadstead backup restore`, as described in docs/operate/backup-and-restore.md; for a new cluster, use an empty directory or an unused prefix"
             }
             NodeError::Blobs(blobs::OpenError::PrefixInUse { .. }) => {
@@ -299,6 +297,7 @@ impl NodeError {
                     blobs::OpenError::OtherNode { .. }
                         | blobs::OpenError::OtherPlace { .. }
                         | blobs::OpenError::PrefixInUse { .. }
+                        | blobs::OpenError::OtherCluster(_)
                         | blobs::OpenError::OwnerIsLive { .. }
                         | blobs::OpenError::StandbyPrefix { .. }
                         | blobs::OpenError::NoBucket

@@ -6,7 +6,7 @@ use futures_util::future::{join, join_all};
 use reqwest::Url;
 
 use crate::model::rollout_checks::{Check, Outcome, Results};
-use crate::net::url_check::{TIMEOUT, UrlChecker, UrlError};
+use crate::net::probe::{ProbeFailure, Step, URL_TIMEOUT, UrlChecker};
 
 /// Returns the last of `urls` that has the region's name, or else the last one.
 pub(super) fn regional_url<'a>(urls: &'a [String], region: &str) -> Option<&'a str> {
@@ -55,7 +55,7 @@ async fn resolve(url: &str) -> Vec<SocketAddr> {
     let url = Url::parse(url).ok();
     let host = url.as_ref().and_then(Url::host_str).unwrap_or_default();
     let lookup = tokio::net::lookup_host((host.trim_matches(['[', ']']), 0));
-    let found = tokio::time::timeout(TIMEOUT, lookup).await;
+    let found = tokio::time::timeout(URL_TIMEOUT, lookup).await;
     found.into_iter().flatten().flatten().collect()
 }
 
@@ -71,18 +71,17 @@ async fn check_url(url: &str, region: &str, gateway: &[SocketAddr]) -> Vec<Outco
     let parsed = Url::parse(url).ok();
     let host = parsed.as_ref().and_then(Url::host_str);
     let route = host.filter(|_| !gateway.is_empty()).zip(Some(gateway));
-    let request = async |checker: Result<UrlChecker, UrlError>| checker?.request(url).await;
+    let request = async |checker: Result<UrlChecker, ProbeFailure>| checker?.request(url).await;
     let (response, certificate) = match request(UrlChecker::verifying(route)).await {
         Ok(response) => (response, Outcome::Passed),
         Err(strict) => match request(UrlChecker::trusting(route)).await {
-            Err(error) => return vec![Outcome::Pending(describe(&error.message))],
-            Ok(response) if strict.is_certificate_rejected => {
-                let reason = strict.message;
-                let problem = format!("the certificate of {url}{place} is not trusted: {reason}");
+            Err(error) => return vec![Outcome::Pending(describe(&error.to_string()))],
+            Ok(response) if strict.step == Step::Tls => {
+                let problem = format!("the certificate of {url}{place} is not trusted: {strict}");
                 (response, Outcome::Failed(problem))
             }
             // The route may have started to work between the two requests.
-            Ok(response) => (response, Outcome::Pending(describe(&strict.message))),
+            Ok(response) => (response, Outcome::Pending(describe(&strict.to_string()))),
         },
     };
     let status = response.status;

@@ -5,7 +5,6 @@ use std::path::Path;
 
 use crate::model::pulls::BLOCKED;
 use crate::net::remote::RemoteError;
-use crate::util::proxy::INVALID_PROXY;
 
 /// A failure to read from the source or write to the target.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -68,15 +67,18 @@ impl TransferError {
     }
 
     /// Returns whether the source or target is unavailable, which affects every image: a registry
-    /// is down (`Away`), is rate limiting requests (`Limited`), or has a TLS error.
+    /// is down (`Away`), is rate limiting requests (`Limited`), or has a TLS error or an invalid proxy.
     pub fn is_outage(&self) -> bool {
-        use RemoteError::{Away, Limited, Tls};
-        matches!(self, TransferError::Remote(Away(..) | Limited(_) | Tls(..)))
+        use RemoteError::{Away, InvalidProxy, Limited, Tls};
+        matches!(
+            self,
+            TransferError::Remote(Away(..) | Limited(_) | Tls(..) | InvalidProxy(..))
+        )
     }
 
     /// Returns whether the request was not sent, because a proxy variable is invalid.
     pub fn is_invalid_proxy(&self) -> bool {
-        matches!(self, TransferError::Remote(RemoteError::Away(_, reason)) if reason.contains(INVALID_PROXY))
+        matches!(self, TransferError::Remote(RemoteError::InvalidProxy(..)))
     }
 
     /// Returns whether a retry may succeed. A TLS error or an invalid proxy is an outage, but is not
@@ -86,13 +88,19 @@ impl TransferError {
         matches!(
             self,
             TransferError::Remote(Away(..) | Limited(_)) | TransferError::Broken(..)
-        ) && !self.is_invalid_proxy()
+        )
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn an_invalid_proxy_is_an_outage_that_is_not_retried() {
+        let error = TransferError::from(RemoteError::InvalidProxy(String::new(), String::new()));
+        assert!(error.is_outage() && error.is_invalid_proxy() && !error.is_retryable());
+    }
 
     #[test]
     fn a_block_is_told_apart_from_other_denials_and_keeps_its_message() {

@@ -7,6 +7,7 @@ use bytes::Bytes;
 use http_body_util::{BodyExt, Limited};
 use reqwest::{Body, Client, ClientBuilder, Response, redirect};
 
+use crate::util::request_failure::RequestFailure;
 pub use crate::util::tls_trust::SystemRoots;
 use crate::util::{proxy, tls_trust};
 
@@ -72,40 +73,27 @@ pub fn describe_error(error: reqwest::Error) -> String {
         .last()
         .map(ToString::to_string)
         .unwrap_or_default();
-    match plain_cause(&describe_chain(&error)) {
+    match plain_cause(RequestFailure::of(&error)) {
         Some(plain) => format!("{plain}: {cause}{route}"),
         None => format!("{cause}{route}"),
     }
 }
 
-/// Translates the well-known messages of rustls, hyper and the operating system.
-fn plain_cause(chain: &str) -> Option<&'static str> {
-    let causes = [
-        (proxy::INVALID_PROXY, "the request was not sent"),
-        (
-            "Connection refused",
-            "nothing accepts connections at the address",
-        ),
-        ("dns error", "the host name cannot be resolved"),
-        ("InvalidContentType", "the server does not use TLS"),
-        ("invalid HTTP version", "the server appears to use TLS"),
-        (
-            "UnknownIssuer",
-            "no trusted CA has signed the server's certificate",
-        ),
-        (
-            "invalid peer certificate",
-            "the server's certificate was rejected",
-        ),
-        ("Connection reset", "the server closed the connection"),
-        (
-            "connection closed before",
-            "the server closed the connection",
-        ),
-        ("(Connect)", "the connection failed"),
-    ];
-    let found = causes.iter().find(|(message, _)| chain.contains(message));
-    found.map(|(_, plain)| *plain)
+fn plain_cause(failure: RequestFailure) -> Option<&'static str> {
+    Some(match failure {
+        RequestFailure::InvalidProxy => "the request was not sent",
+        RequestFailure::ConnectionRefused => "nothing accepts connections at the address",
+        RequestFailure::UnknownHost => "the host name cannot be resolved",
+        RequestFailure::NoTls => "the server does not use TLS",
+        RequestFailure::UnexpectedTls => "the server appears to use TLS",
+        RequestFailure::UnknownCa => "no trusted CA has signed the server's certificate",
+        RequestFailure::SelfSigned | RequestFailure::InvalidCertificate => {
+            "the server's certificate was rejected"
+        }
+        RequestFailure::Closed => "the server closed the connection",
+        RequestFailure::PermissionDenied | RequestFailure::NotConnected => "the connection failed",
+        RequestFailure::Timeout | RequestFailure::Other => return None,
+    })
 }
 
 #[cfg(test)]

@@ -22,6 +22,7 @@ pub(crate) mod loops;
 pub(crate) mod per_client;
 pub(crate) mod proxy;
 pub(crate) mod remote_text;
+pub(crate) mod request_failure;
 pub mod request_id;
 pub(crate) mod shared;
 pub mod tasks;

@@ -13,13 +13,11 @@ use reqwest::{ClientBuilder, Proxy, Url};
 const VARIABLES: [&str; 3] = ["HTTPS_PROXY", "HTTP_PROXY", "ALL_PROXY"];
 /// Follows a variable's name in the host name that stands for its invalid proxy.
 const INVALID_SUFFIX: &str = ".proxy.invalid";
-/// The part of an error message that identifies [`InvalidProxy`].
-pub const INVALID_PROXY: &str = "is not a valid proxy URL";
 
 /// Names a variable whose value is not a proxy URL. It omits the value, which may have a password.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
 #[error(
-    "{0} {INVALID_PROXY} (remove any spaces, and percent-encode characters such as #, / and \\ in \
+    "{0} is not a valid proxy URL (remove any spaces, and percent-encode characters such as #, / and \\ in \
      the user name and password)"
 )]
 pub struct InvalidProxy(String);
@@ -153,10 +151,14 @@ pub fn ignoring_invalid() -> Proxy {
     Proxy::custom(|url| select(url, variable).ok().flatten())
 }
 
+/// Returns the proxy that the failed request used.
+pub fn used_by(error: &reqwest::Error) -> Option<Url> {
+    select(error.url()?, variable).ok()?
+}
+
 /// Returns ` through the proxy HOST` if the failed request used a proxy, or else an empty string.
 pub fn describe_route(error: &reqwest::Error) -> String {
-    let proxy = error.url().and_then(|url| select(url, variable).ok()?);
-    proxy.map_or(String::new(), |proxy| {
+    used_by(error).map_or(String::new(), |proxy| {
         format!(" through the proxy {}", authority(&proxy))
     })
 }
@@ -201,6 +203,7 @@ async fn a_request_with_an_invalid_proxy_fails_without_connecting() {
     for scheme in ["http", "https"] {
         let request = http.get(format!("{scheme}://old.example:{}", address.port()));
         let error = anyhow::Error::from(request.send().await.unwrap_err());
+        assert!(error.root_cause().is::<InvalidProxy>(), "{error:#}");
         let cause = error.root_cause().to_string();
         assert!(cause.starts_with("ALL_PROXY is not a valid"), "{error:#}");
         assert!(!format!("{error:#}").contains("cret"), "{error:#}");

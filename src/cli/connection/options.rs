@@ -386,6 +386,20 @@ mod tests {
     use secrecy::ExposeSecret;
 
     use super::*;
+    use crate::model::endpoint::{Access, endpoints};
+
+    endpoints! {
+        Direct: GET "/direct" {
+            summary: "Report whether the request has credentials",
+            access: Access::Anyone,
+            response: bool,
+        }
+        Indirect: GET "/indirect" {
+            summary: "Redirect within the server",
+            access: Access::Anyone,
+            response: bool,
+        }
+    }
 
     fn connection(user: Option<&str>, token: Option<&str>) -> Connection {
         Connection {
@@ -483,8 +497,8 @@ mod tests {
         let mut connection = connection(Some(":identity-token"), None);
         connection.server = vec![serve(axum::Router::new().fallback(forward)).await];
         let client = connection.open().unwrap();
-        assert_eq!(client.get::<bool>("/direct").await, Ok(false));
-        let failure = client.get::<bool>("/indirect").await.unwrap_err();
+        assert_eq!(client.send(Direct {}).await, Ok(false));
+        let failure = client.send(Indirect {}).await.unwrap_err();
         assert!(
             failure.message().contains("refused a redirect"),
             "{failure:?}"
@@ -498,7 +512,7 @@ mod tests {
         std::fs::create_dir_all(socket.parent().unwrap()).unwrap();
         drop(std::os::unix::net::UnixListener::bind(socket).unwrap());
         let client = open_socket(dir.path()).unwrap();
-        let failure = client.get::<()>("/api/v1/status").await.unwrap_err();
+        let failure = client.send(Direct {}).await.unwrap_err();
         let expected = format!(
             "no server responded (the node in {}: ",
             dir.path().display()

@@ -18,10 +18,10 @@ use crate::cli::drill::guarantees::seconds;
 use crate::cli::drill::image_probe::{Attempt, Operation};
 use crate::cli::drill::servers::Server;
 use crate::cli::drill::streamed_push;
-use crate::cli::selftest;
-use crate::cli::selftest::{Image, region_of};
 use crate::cli::test_policy::REPOSITORY;
-use crate::client::Client;
+use crate::client::test_image::{Image, MANIFEST_MEDIA_TYPE};
+use crate::client::{Client, round_trip};
+use crate::net::probe::{ProbeFailure, region_of};
 
 const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// A push or pull through a shared name is given up after this time, because it may have reached the
@@ -149,18 +149,18 @@ impl Probe {
             let response = if self.server.is_shared() {
                 streamed_push::push(client, url, reference, image).await?
             } else {
-                let upload = |blob| selftest::push_blob(client, url, url, blob);
+                let upload = |blob| round_trip::push_blob(client, url, url, blob);
                 let (layer, config) = tokio::join!(upload(&image.layer), upload(&image.config));
                 layer.and(config)?;
-                selftest::push_manifest(client, url, reference, &image.manifest).await?
+                round_trip::push_manifest(client, url, reference, &image.manifest).await?
             };
-            Ok(region_of(&response).unwrap_or_default())
+            Ok(region_of(response.headers()).unwrap_or_default())
         };
         self.record(Operation::Push, limit, push).await
     }
 
     pub async fn pull(&self, reference: &str, image: &Image, limit: Duration) -> Attempt {
-        let pull = selftest::pull(&self.client, &self.server.url, reference, image);
+        let pull = round_trip::pull(&self.client, &self.server.url, reference, image);
         self.record(Operation::Pull, limit, pull).await
     }
 
@@ -169,11 +169,13 @@ impl Probe {
         &self,
         operation: Operation,
         limit: Duration,
-        work: impl Future<Output = Result<String, String>>,
+        work: impl Future<Output = Result<String, ProbeFailure>>,
     ) -> Attempt {
         let started = Instant::now();
-        let result = timeout(limit, work).await;
-        let result = result.unwrap_or_else(|_| Err(format!("not done within {}", seconds(limit))));
+        let result = match timeout(limit, work).await {
+            Ok(result) => result.map_err(|failure| failure.to_string()),
+            Err(_) => Err(format!("not done within {}", seconds(limit))),
+        };
         let attempt = Attempt {
             operation,
             region: result.clone().unwrap_or_default(),
@@ -211,7 +213,7 @@ pub async fn missing<'a>(
     while let [digest, rest @ ..] = remaining {
         let head = client.request(Method::HEAD, &url(&server.url, digest));
         let head = head
-            .header(header::ACCEPT, selftest::MANIFEST_MEDIA_TYPE)
+            .header(header::ACCEPT, MANIFEST_MEDIA_TYPE)
             .timeout(VERIFY_TIMEOUT);
         let response = head
             .send()

@@ -27,6 +27,7 @@ use crate::net::remote::token::{Login, LoginUse, TokenCache};
 use crate::util::http_client::{self, SystemRoots};
 use crate::util::proxy::authority;
 use crate::util::remote_text::redact;
+use crate::util::request_failure::RequestFailure;
 
 pub(super) const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Time limit for a request, including login and retries. Excludes streaming a blob's content.
@@ -207,9 +208,11 @@ impl Remote {
             result => {
                 match &result {
                     Ok(_) | Err(RemoteError::NotThere(_)) => self.breaker.set_last_error(None),
-                    Err(error @ (RemoteError::Away(..) | RemoteError::Tls(..))) => {
-                        self.breaker.set_last_error(Some(error.clone()))
-                    }
+                    Err(
+                        error @ (RemoteError::Away(..)
+                        | RemoteError::Tls(..)
+                        | RemoteError::InvalidProxy(..)),
+                    ) => self.breaker.set_last_error(Some(error.clone())),
                     Err(_) => {}
                 }
                 return result;
@@ -474,7 +477,10 @@ impl Remote {
         match tokio::time::timeout(limit, call).await {
             Ok(result) => result,
             Err(_) => Err(self
-                .record_no_response(format!("timed out after {limit:?}"))
+                .record_no_response(
+                    RequestFailure::Timeout,
+                    format!("timed out after {limit:?}"),
+                )
                 .boxed()
                 .await),
         }

@@ -5,6 +5,7 @@ use serde::Deserialize;
 
 use crate::util::http_client::describe_error;
 use crate::util::proxy;
+use crate::util::request_failure::RequestFailure;
 
 /// A failed request to a remote registry. The first field is always the registry's name.
 ///
@@ -32,6 +33,9 @@ pub enum RemoteError {
     /// The TLS handshake failed in a way that a retry cannot fix.
     #[error("the TLS handshake with {0} failed: {1}")]
     Tls(String, String),
+    /// The request was not sent, because a proxy variable is invalid.
+    #[error("{0} is unavailable: {1}")]
+    InvalidProxy(String, String),
 }
 
 impl RemoteError {
@@ -42,17 +46,31 @@ impl RemoteError {
         !matches!(self, RemoteError::Limited(_) | RemoteError::Tls(..))
     }
 
-    /// Classifies a request that got no response. reqwest has no typed TLS errors, so this matches
-    /// the text of rustls.
-    pub(super) fn no_response(registry: String, reason: String) -> RemoteError {
-        if reason.contains("InvalidContentType") {
-            let hint = "if the registry uses plain HTTP, start its address with http://";
-            return RemoteError::Tls(registry, format!("{reason}; {hint}"));
+    /// Returns the error for a request to a third-party registry that got no response.
+    pub(super) fn no_response(
+        registry: String,
+        cause: RequestFailure,
+        reason: String,
+    ) -> RemoteError {
+        match cause {
+            RequestFailure::NoTls => {
+                let hint = "if the registry uses plain HTTP, start its address with http://";
+                RemoteError::Tls(registry, format!("{reason}; {hint}"))
+            }
+            _ if cause.is_invalid_certificate() => RemoteError::Tls(registry, reason),
+            _ => RemoteError::unavailable(registry, cause, reason),
         }
-        if reason.contains("invalid peer certificate") {
-            RemoteError::Tls(registry, reason)
-        } else {
-            RemoteError::Away(registry, reason)
+    }
+
+    /// Like [`Self::no_response`], for a server whose TLS errors count as an outage.
+    pub(super) fn unavailable(
+        server: String,
+        cause: RequestFailure,
+        reason: String,
+    ) -> RemoteError {
+        match cause {
+            RequestFailure::InvalidProxy => RemoteError::InvalidProxy(server, reason),
+            _ => RemoteError::Away(server, reason),
         }
     }
 }

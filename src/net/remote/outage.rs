@@ -10,6 +10,7 @@ use tokio::time::{Instant, timeout};
 use crate::net::remote::circuit_breaker::Scope;
 use crate::net::remote::client::Remote;
 use crate::net::remote::error::{RemoteError, describe_failure};
+use crate::util::request_failure::RequestFailure;
 
 const PING_TIMEOUT: Duration = Duration::from_secs(8);
 
@@ -30,20 +31,26 @@ impl Remote {
             return;
         };
         self.breaker.record_ping();
-        let reason = match timeout(PING_TIMEOUT, self.http.get(url).send()).await {
+        let (cause, reason) = match timeout(PING_TIMEOUT, self.http.get(url).send()).await {
             Ok(Ok(response)) => return self.breaker.record_response(response.headers()),
-            Ok(Err(error)) => describe_failure(error, &self.registry),
-            Err(_) => format!("timed out after {PING_TIMEOUT:?}"),
+            Ok(Err(error)) => (
+                RequestFailure::of(&error),
+                describe_failure(error, &self.registry),
+            ),
+            Err(_) => (
+                RequestFailure::Timeout,
+                format!("timed out after {PING_TIMEOUT:?}"),
+            ),
         };
         // Another request may have received a response in the meantime.
         if self.breaker.has_unanswered_ping() {
-            self.record_outage(reason);
+            self.record_outage(cause, reason);
         }
     }
 
     /// Suspends all requests, and returns the error for the one that failed.
-    pub(super) fn record_outage(&self, reason: String) -> RemoteError {
-        let error = self.no_response_error(reason);
+    pub(super) fn record_outage(&self, cause: RequestFailure, reason: String) -> RemoteError {
+        let error = self.no_response_error(cause, reason);
         self.breaker.suspend(Scope::Host, None, &error);
         error
     }
@@ -54,30 +61,35 @@ impl Remote {
             .url()
             .is_none_or(|url| url.origin() == self.registry.origin());
         let is_unreachable = error.is_connect();
+        let cause = RequestFailure::of(&error);
         let reason = describe_failure(error, &self.registry);
         match (is_registry, is_unreachable) {
-            (false, _) => self.no_response_error(reason),
-            (true, true) => self.record_outage(reason),
-            (true, false) => self.record_no_response(reason).await,
+            (false, _) => self.no_response_error(cause, reason),
+            (true, true) => self.record_outage(cause, reason),
+            (true, false) => self.record_no_response(cause, reason).await,
         }
     }
 
     /// Records a request that timed out or broke off. A ping decides whether the host is down.
-    pub(super) async fn record_no_response(&self, reason: String) -> RemoteError {
+    pub(super) async fn record_no_response(
+        &self,
+        cause: RequestFailure,
+        reason: String,
+    ) -> RemoteError {
         // The caller of a Roadstead node continues with another node instead.
         if self.is_own() || self.is_unresponsive() {
-            return self.record_outage(reason);
+            return self.record_outage(cause, reason);
         }
         self.ping().await;
-        self.no_response_error(reason)
+        self.no_response_error(cause, reason)
     }
 
-    fn no_response_error(&self, reason: String) -> RemoteError {
+    fn no_response_error(&self, cause: RequestFailure, reason: String) -> RemoteError {
         if self.is_own() {
             // Another node of the cluster may have a valid certificate.
-            RemoteError::Away(self.name().to_owned(), reason)
+            RemoteError::unavailable(self.name().to_owned(), cause, reason)
         } else {
-            RemoteError::no_response(self.name().to_owned(), reason)
+            RemoteError::no_response(self.name().to_owned(), cause, reason)
         }
     }
 }

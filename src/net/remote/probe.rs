@@ -1,4 +1,4 @@
-//! The steps of a test pull from a Roadstead node or an upstream.
+//! The requests that `net::probe` sends to a Roadstead node or an upstream.
 
 use reqwest::header::{self, HeaderMap, HeaderName};
 use reqwest::{Method, Url};
@@ -8,10 +8,14 @@ use crate::net::remote::client::Remote;
 use crate::net::remote::error::RemoteError;
 use crate::net::remote::pull::MANIFEST_MEDIA_TYPES;
 use crate::net::remote::request::RemoteRequest;
+use crate::util::request_failure::RequestFailure;
 
 impl Remote {
     /// Sends a GET request without credentials, and returns the headers of any response but a 5xx.
-    pub(crate) async fn probe_anonymously(&self, target: &str) -> Result<HeaderMap, RemoteError> {
+    pub(in crate::net) async fn probe_anonymously(
+        &self,
+        target: &str,
+    ) -> Result<HeaderMap, RemoteError> {
         let url = self
             .registry
             .join(target)
@@ -21,7 +25,9 @@ impl Remote {
                 Ok(response) if !response.status().is_server_error() => {
                     Ok(response.headers().clone())
                 }
-                Ok(response) => Err(self.record_outage(response.status().to_string())),
+                Ok(response) => {
+                    Err(self.record_outage(RequestFailure::Other, response.status().to_string()))
+                }
                 Err(error) => Err(self.record_failure(error).await),
             }
         };
@@ -29,7 +35,7 @@ impl Remote {
     }
 
     /// Returns the token server that `headers` name, if it has another address than the registry.
-    pub(crate) fn foreign_realm(&self, headers: &HeaderMap) -> Option<Url> {
+    pub(in crate::net) fn foreign_realm(&self, headers: &HeaderMap) -> Option<Url> {
         let values = headers.get_all(header::WWW_AUTHENTICATE).iter();
         let Challenge::Bearer { realm, .. } =
             Challenge::parse(values.filter_map(|value| value.to_str().ok()))?
@@ -42,7 +48,7 @@ impl Remote {
     }
 
     /// Checks a manifest without counting as a pull or starting a prefetch.
-    pub(crate) async fn probe_manifest(
+    pub(in crate::net) async fn probe_manifest(
         &self,
         repository: &str,
         digest: &str,
@@ -56,7 +62,7 @@ impl Remote {
     }
 
     /// Reads the first byte of a blob, and follows redirects.
-    pub(crate) async fn probe_blob(
+    pub(in crate::net) async fn probe_blob(
         &self,
         repository: &str,
         digest: &str,

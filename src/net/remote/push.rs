@@ -17,6 +17,7 @@ use crate::net::remote::client::Remote;
 use crate::net::remote::error::RemoteError;
 use crate::net::remote::pull::{FetchedManifest, reported_digest};
 use crate::net::remote::request::RemoteRequest;
+use crate::util::request_failure::RequestFailure;
 
 /// An upload fails if it sends no data for this long.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
@@ -193,7 +194,9 @@ impl Remote {
                 Ok(response) => response,
                 Err(error) => return Err(self.record_failure(error).await),
             },
-            reason = stalled => return Err(self.record_no_response(reason).await),
+            reason = stalled => {
+                return Err(self.record_no_response(RequestFailure::Timeout, reason).await);
+            }
         };
         let checked = self.check_status(RequestKind::Blob, response, false);
         self.with_timeout(checked).await.map(drop)

@@ -13,6 +13,7 @@ use tokio::time::Instant;
 
 use crate::net::remote::error::RemoteError;
 use crate::util::http_client::{describe_error, read_body};
+use crate::util::request_failure::RequestFailure;
 
 /// A password is renewed after this time, or after a third of its lifetime if that is shorter.
 const MAX_RENEW_INTERVAL: Duration = Duration::from_secs(3600);
@@ -107,7 +108,10 @@ pub(super) async fn call(
     name: &str,
     request: RequestBuilder,
 ) -> Result<(StatusCode, Value), RemoteError> {
-    let failed = |error| RemoteError::Away(name.to_owned(), describe_error(error));
+    let failed = |error: reqwest::Error| {
+        let cause = RequestFailure::of(&error);
+        RemoteError::unavailable(name.to_owned(), cause, describe_error(error))
+    };
     let response = request.timeout(CALL_TIMEOUT).send().await.map_err(failed)?;
     let status = response.status();
     let body = read_body(response, MAX_RESPONSE_BYTES)

@@ -17,6 +17,7 @@ use crate::net::remote::client::Remote;
 use crate::net::remote::error::RemoteError;
 use crate::net::remote::push::Mount;
 use crate::net::remote::token::Login;
+use crate::util::request_failure::RequestFailure;
 use crate::util::tasks::Tasks;
 
 fn digest() -> Digest {
@@ -247,11 +248,11 @@ async fn an_untrusted_certificate_is_not_an_outage() {
 
 #[test]
 fn only_a_plain_http_response_suggests_the_http_scheme() {
-    for (reason, has_hint) in [
-        ("corrupt message of type InvalidContentType", true),
-        ("invalid peer certificate", false),
+    for (cause, has_hint) in [
+        (RequestFailure::NoTls, true),
+        (RequestFailure::InvalidCertificate, false),
     ] {
-        let error = RemoteError::no_response("old.example".to_owned(), reason.to_owned());
+        let error = RemoteError::no_response("old.example".to_owned(), cause, String::new());
         assert_eq!(error.to_string().contains("http://"), has_hint, "{error}");
     }
 }

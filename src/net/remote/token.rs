@@ -20,6 +20,7 @@ use crate::util::cache::Cache;
 use crate::util::http_client::read_body;
 use crate::util::locks::Locked;
 use crate::util::proxy::authority;
+use crate::util::request_failure::RequestFailure;
 
 /// Token lifetime to assume if the token server does not state one.
 const DEFAULT_LIFETIME_SECS: u64 = 60;
@@ -266,11 +267,12 @@ impl TokenCache {
                     |scope| redirects::send(token_request(http, &realm, service, scope, login));
                 let server = authority(&realm);
                 let unavailable = |error: reqwest::Error| {
-                    let cause = describe_failure(error, &realm);
-                    let reason = format!("request to token server {server} failed: {cause}");
+                    let cause = RequestFailure::of(&error);
+                    let failure = describe_failure(error, &realm);
+                    let reason = format!("request to token server {server} failed: {failure}");
                     LoginError {
                         needs_backoff: true,
-                        ..RemoteError::no_response(registry_host.clone(), reason).into()
+                        ..RemoteError::no_response(registry_host.clone(), cause, reason).into()
                     }
                 };
                 let mut response = request_token(&scopes).await.map_err(unavailable)?;
@@ -296,7 +298,7 @@ impl TokenCache {
                 let body = body.map_err(unavailable)?;
                 let invalid = |cause: &str| LoginError {
                     needs_backoff: true,
-                    ..RemoteError::no_response(
+                    ..RemoteError::Away(
                         registry_host.clone(),
                         format!("the response of token server {server} is {cause}"),
                     )

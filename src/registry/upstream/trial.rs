@@ -4,6 +4,7 @@
 
 use crate::model::oci::{ImageName, Manifest, Reference};
 use crate::model::upstream::{StepResult, TestStep, Upstream, owner};
+use crate::net::probe::{Cause, Probe, Step};
 use crate::net::remote::{LoginUse, Remote, RemoteError};
 use crate::registry::error::Error;
 use crate::registry::upstream::cache::UpstreamCache;
@@ -39,10 +40,12 @@ impl UpstreamCache {
         let remote = self
             .client_for(upstream)
             .map_err(|error| Error::Unavailable(error.to_string()))?;
-        let connection = remote.test().await;
+        let connection = Probe::new(&remote).log_in().await;
         // Some registries deny `/v2/` to anonymous clients, and still serve public images.
-        let is_anonymous_denial =
-            matches!(connection, Err(RemoteError::Refused(..))) && remote.login_use().is_none();
+        let is_anonymous_denial = remote.login_use().is_none()
+            && connection.as_ref().is_err_and(|failure| {
+                matches!(failure.cause, Cause::Remote(RemoteError::Refused(..)))
+            });
         let [manifest, layer] = if connection.is_ok() || is_anonymous_denial {
             self.test_images(upstream, image).await?
         } else {
@@ -55,9 +58,13 @@ impl UpstreamCache {
             Err(error) => failed(error),
             Ok(()) => login_verdict(&remote),
         };
-        let steps = [("login", login), ("manifest", manifest), ("layer", layer)];
-        let step = |(name, (result, detail)): (&str, Verdict)| TestStep {
-            step: name.to_owned(),
+        let steps = [
+            (Step::LogIn, login),
+            (Step::Manifest, manifest),
+            (Step::Layer, layer),
+        ];
+        let step = |(step, (result, detail)): (Step, Verdict)| TestStep {
+            step: step.name().to_owned(),
             result,
             detail,
         };
@@ -187,7 +194,8 @@ async fn test_layer(origin: &Origin, mut manifest: Manifest) -> Verdict {
             .iter()
             .find(|it| it.size > 0 && !it.is_foreign());
         if let Some(digest) = layer.map(|it| it.digest.to_string()) {
-            return match origin.remote.probe_blob(&origin.remote_name, &digest).await {
+            let probe = Probe::new(&origin.remote);
+            return match probe.layer(&origin.remote_name, &digest).await {
                 Ok(()) => (StepResult::Passed, format!("read one byte of {digest}")),
                 Err(error) => failed(format!("{digest}: {error}")),
             };
