@@ -9,18 +9,16 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use serde::Deserialize;
-use serde::de::DeserializeOwned;
 use tokio::time::Instant;
 
-use crate::client::{Client, Failure, Progress};
+use crate::client::{Failure, Progress};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(300);
 /// How long to wait for repairs after a pass ends, before reporting them as outstanding.
 const REPAIR_TIMEOUT: Duration = Duration::from_secs(120);
 
 /// One node's status report for its garbage collection or scrub pass.
-pub trait Pass: Clone + DeserializeOwned {
+pub trait Pass: Clone {
     /// The command name that labels the progress line.
     const COMMAND: &str;
     /// The next step to suggest when the wait times out.
@@ -74,19 +72,14 @@ pub enum Stage {
     Done,
 }
 
-#[derive(Deserialize)]
-struct PassReports<P> {
-    regions: Vec<P>,
-}
-
-/// Polls `path` until every node has finished its pass, and returns the final reports.
+/// Polls until every node has finished its pass, and returns the final reports.
 ///
-/// `initial` holds the reports from the request that started the passes.
+/// `initial` holds the reports from the request that started the passes. `poll` returns the
+/// current ones, and retries until the deadline that it is given.
 pub async fn wait<P: Pass>(
-    client: &Client,
-    path: &str,
     initial: Vec<P>,
     timeout: Duration,
+    poll: impl AsyncFn(Instant) -> Result<Vec<P>, Failure>,
 ) -> Result<Vec<P>, Failure> {
     if initial.is_empty() {
         return Err(Failure::other(
@@ -110,8 +103,8 @@ pub async fn wait<P: Pass>(
         }
         progress.update(&passes.summary());
         tokio::time::sleep(POLL_INTERVAL).await;
-        let response: PassReports<P> = client.poll(path, deadline).await?;
-        passes.update(response.regions, Instant::now());
+        let reports = poll(deadline).await?;
+        passes.update(reports, Instant::now());
     }
     progress.finish();
     Ok(passes.into_regions())

@@ -10,6 +10,7 @@
 
 use std::time::Duration;
 
+use crate::api::endpoints::{VerifyBlobs, VerifyMetadata};
 use crate::api::types::{
     BlobVerification, FileCounts, MetadataVerification, NodeHash, OddFile, RegionFiles, Verdict,
 };
@@ -37,12 +38,12 @@ pub struct Args {
 pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failure> {
     if args.blobs {
         let client = client.with_timeout(FILE_SCAN_TIMEOUT);
-        let verification: BlobVerification = client.get("/api/v1/verify/blobs").await?;
+        let verification = client.send(VerifyBlobs {}).await?;
         format.show(&verification, render_blobs)?;
         return check_blobs(&verification);
     }
     let client = client.with_timeout(METADATA_TIMEOUT);
-    let verification: MetadataVerification = client.get("/api/v1/verify/metadata").await?;
+    let verification = client.send(VerifyMetadata {}).await?;
     format.show(&verification, render_metadata)?;
     check_metadata(&verification)
 }

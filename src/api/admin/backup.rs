@@ -15,8 +15,9 @@ use axum::response::{IntoResponse, Response};
 use tokio_util::io::ReaderStream;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body as JsonBody, Caller, Route, internal_error, unavailable,
+    Api, ApiError, ApiResult, Body as JsonBody, Caller, Route, internal_error, route, unavailable,
 };
+use crate::api::endpoints::{DownloadBlob, DownloadSnapshot, GetBackupState, RecordBackup};
 use crate::api::types::{BLOB_IS_LOST, BackupReport, BackupState, RegionBlobStore};
 use crate::audit::{Event, Outcome};
 use crate::model::oci::Digest;
@@ -26,36 +27,12 @@ use crate::state::query::Absence;
 use crate::util::budget::Budget;
 use crate::util::clock::milliseconds;
 
-const BACKUP_PATH: &str = "/api/v1/backup";
-const METADATA_PATH: &str = "/api/v1/backup/metadata";
-const BLOB_PATH: &str = "/api/v1/backup/blobs/{digest}";
-
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get(BACKUP_PATH, state, Access::GlobalAdmin("backup"))
-            .summary("List the blob stores that a backup location must not overlap")
-            .response::<BackupState>(),
-        Route::put(BACKUP_PATH, record, Access::GlobalAdmin("backup"))
-            .summary("Record a successful backup for the status and metrics")
-            .response::<BackupState>()
-            .body::<BackupReport>()
-            .errors(&[409]),
-        Route::get(METADATA_PATH, metadata, Access::GlobalAdmin("backup"))
-            .summary(
-                "Download a metadata snapshot, including secrets and keys; may take minutes to \
-                 start",
-            )
-            .binary_response()
-            .errors(&[503]),
-        Route::get(BLOB_PATH, blob, Access::GlobalAdmin("backup"))
-            .summary("Download a referenced blob from any region that stores it")
-            .binary_response()
-            .path_param(
-                "digest",
-                "Blob digest",
-                "sha256:44136fa355b3678a1146ad16f7e8649e94fb4fc21fe77e8310c060f61caaff8a",
-            )
-            .errors(&[404, 409, 503]),
+        route::<GetBackupState, _>(state),
+        route::<RecordBackup, _>(record),
+        route::<DownloadSnapshot, _>(metadata),
+        route::<DownloadBlob, _>(blob),
     ]
 }
 
@@ -145,7 +122,11 @@ async fn blob(
     };
     let read = api.metadata.read(|view| view.blob_absence(&digest)).await?;
     let absence = read.value.filter(|_| read.staleness.is_none());
-    let lost = || ApiError::unknown(BLOB_IS_LOST, "list the images with `roadstead risk`");
+    let lost = || {
+        let message = "the blob is lost: no region stores it";
+        let hint = "list the images with `roadstead risk`";
+        ApiError::new(StatusCode::NOT_FOUND, BLOB_IS_LOST, message, hint)
+    };
     let budget = match absence {
         Some(Absence::Lost) => return Err(lost()),
         // This node may have a file that its inventory has yet to record. Waiting finds no other.

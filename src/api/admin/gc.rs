@@ -11,11 +11,13 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use futures_util::future::join_all;
-use serde::Deserialize;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Caller, QueryParams, Route, data_nodes, parse_optional,
-    parse_query,
+    Api, ApiError, ApiResult, Caller, QueryParams, Route, data_nodes, parse_optional, parse_query,
+    route,
+};
+use crate::api::endpoints::{
+    GcPlanQuery, GetGcProgress, PauseGc, PlanGc, PlanGcNow, ResumeGc, StartGc, StartGcNow,
 };
 use crate::api::types::{
     GarbageCount, GarbagePause, GarbagePaused, GarbagePlan, GarbageReport, GarbageRun, GarbageRuns,
@@ -28,55 +30,17 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::space::EarlyCount;
 use crate::model::topology::{NodeId, RegionName};
-use crate::net::peers::extension::{PlanEarlyCollection, StartEarlyCollection, VolumeQuery};
 use crate::state::query::NodeInfo;
-
-const PLAN_PATH: &str = "/api/v1/garbage";
-const RUN_PATH: &str = "/api/v1/garbage/run";
-const NOW_PATH: &str = "/api/v1/garbage/now";
-const PAUSE_PATH: &str = "/api/v1/garbage/pause";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get(PLAN_PATH, plan, Access::GlobalAdmin("gc-plan"))
-            .summary(
-                "Preview garbage collection in each region, with the reasons for keeping \
-                 unreferenced blobs; may take minutes",
-            )
-            .response::<GarbageReport>()
-            .query_param("region", "Limit the request to this region")
-            .query_param(
-                "after",
-                "List blobs after this digest, without totals; requires `region`",
-            )
-            .query_param(
-                "limit",
-                "Maximum number of blobs listed per region (default 100, up to 1000)",
-            )
-            .errors(&[404]),
-        Route::get(RUN_PATH, progress, Access::GlobalAdmin("gc-run"))
-            .summary("Get the progress of garbage collection in each region")
-            .response::<GarbageRuns>(),
-        Route::post(RUN_PATH, run, Access::GlobalAdmin("gc-run"))
-            .summary("Start garbage collection in every region; the grace period still applies")
-            .response::<GarbageRuns>(),
-        Route::get(NOW_PATH, plan_now, Access::GlobalAdmin("gc-plan"))
-            .summary("Preview garbage collection without the grace and link periods")
-            .response::<GarbagePlan>(),
-        Route::post(NOW_PATH, run_now, Access::GlobalAdmin("gc-run-now"))
-            .summary(
-                "Start one pass without the grace and link periods; running backups and \
-                 unfinished pushes may fail",
-            )
-            .response::<GarbageRuns>(),
-        Route::put(PAUSE_PATH, pause, Access::GlobalAdmin("gc-pause"))
-            .summary("Pause garbage collection in all regions")
-            .response::<GarbagePaused>()
-            .errors(&[409]),
-        Route::delete(PAUSE_PATH, resume, Access::GlobalAdmin("gc-resume"))
-            .summary("Resume garbage collection in all regions")
-            .response::<GarbagePaused>()
-            .errors(&[409]),
+        route::<PlanGc, _>(plan),
+        route::<GetGcProgress, _>(progress),
+        route::<StartGc, _>(run),
+        route::<PlanGcNow, _>(plan_now),
+        route::<StartGcNow, _>(run_now),
+        route::<PauseGc, _>(pause),
+        route::<ResumeGc, _>(resume),
     ]
 }
 
@@ -89,14 +53,6 @@ const MAX_PAGE_SIZE: u32 = 1000;
 /// Remaining times from this value up mean "unknown". A node reports them until the Raft log has
 /// recorded its latest start, because it keeps every blob until then.
 const UNKNOWN_TIME_MS: u64 = 1 << 52;
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct PlanQuery {
-    region: Option<String>,
-    after: Option<String>,
-    limit: Option<u32>,
-}
 
 /// Converts an empty protobuf string to `None`.
 fn non_empty(text: String) -> Option<String> {
@@ -111,7 +67,7 @@ fn current_pause(api: &Api) -> Result<Option<GarbagePause>, ApiError> {
     }))
 }
 
-async fn plan(State(api): State<Api>, query: QueryParams<PlanQuery>) -> ApiResult<GarbageReport> {
+async fn plan(State(api): State<Api>, query: QueryParams<GcPlanQuery>) -> ApiResult<GarbageReport> {
     let query = parse_query(query, HINT)?;
     let only: Option<RegionName> = parse_optional(query.region, HINT)?;
     let after: Option<Digest> = parse_optional(query.after, HINT)?;
@@ -136,11 +92,7 @@ async fn plan(State(api): State<Api>, query: QueryParams<PlanQuery>) -> ApiResul
         let volume = match api.local_registry(node.id) {
             _ if !has_totals || region.error.is_some() => None,
             Some(registry) => registry.volume_use().await.ok(),
-            None => api
-                .peers
-                .call_json(node.id, &VolumeQuery {}, PLAN_TIMEOUT)
-                .await
-                .ok(),
+            None => api.peers.volume_use(node.id, PLAN_TIMEOUT).await.ok(),
         };
         Some((region.node.clone(), volume?))
     });
@@ -159,7 +111,7 @@ async fn plan_now(State(api): State<Api>) -> ApiResult<GarbagePlan> {
                 .map_err(|error| error.to_string()),
             None => api
                 .peers
-                .call_json(node.id, &PlanEarlyCollection {}, PLAN_TIMEOUT)
+                .plan_early_collection(node.id, PLAN_TIMEOUT)
                 .await
                 .map_err(|error| error.to_string()),
         };
@@ -291,7 +243,7 @@ async fn query_regions(api: &Api, pass: Start) -> Result<GarbageRuns, ApiError> 
                 registry.gc().start_early();
             } else if let Err(error) = api
                 .peers
-                .call_json(node.id, &StartEarlyCollection {}, PEER_TIMEOUT)
+                .start_early_collection(node.id, PEER_TIMEOUT)
                 .await
             {
                 return region_run(node, Err(error.to_string()));

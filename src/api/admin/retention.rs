@@ -10,8 +10,9 @@ use axum::extract::{Path, State};
 use axum::http::StatusCode;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, PREFIX_PARAM, PathParam, Route, authorize,
+    Api, ApiError, ApiResult, Body, Caller, PathParam, Route, authorize, route,
 };
+use crate::api::endpoints::{ExpireUntagged, PlanRetention, RunRetention};
 use crate::api::types::{
     Expire, ExpireImages, ExpireTag, Expired, RetentionOf, RetentionPlan, RetentionTag,
     UntaggedImage,
@@ -26,34 +27,11 @@ use crate::model::oci::{Digest, RepositoryName, Tag};
 use crate::model::policy::{Prefix, PullCoverage, RetentionDecision, is_under};
 use crate::model::proto::state::v1 as pb;
 
-const RETENTION_PATH: &str = "/api/v1/retention/{*prefix}";
-
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get(RETENTION_PATH, plan, Access::PrefixAdmin("retention-plan"))
-            .summary(
-                "Preview retention under a prefix: the tags to delete, and the rule that keeps \
-                 each other tag",
-            )
-            .response::<RetentionPlan>()
-            .path_param("prefix", PREFIX_PARAM, "team")
-            .errors(&[422]),
-        Route::post(RETENTION_PATH, run, Access::RepositoryAdmin(RUN_ACTION))
-            .summary("Delete the tags that a retention plan selected in a repository")
-            .response::<Expired>()
-            .path_param("prefix", "Repository name", "team/app")
-            .body::<Expire>()
-            .errors(&[409]),
-        Route::post(
-            "/api/v1/untagged/{*name}",
-            run_untagged,
-            Access::RepositoryAdmin(RUN_ACTION),
-        )
-        .summary("Delete untagged images that the `untagged` policy has made due")
-        .response::<Expired>()
-        .path_param("name", "Repository name", "team/app")
-        .body::<ExpireImages>()
-        .errors(&[409]),
+        route::<PlanRetention, _>(plan),
+        route::<RunRetention, _>(run),
+        route::<ExpireUntagged, _>(run_untagged),
     ]
 }
 

@@ -7,12 +7,12 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use axum::Json;
 use axum::extract::State;
-use serde::Deserialize;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, QueryParams, Route, gather, parse_optional, parse_query,
+    Api, ApiError, ApiResult, QueryParams, Route, gather, parse_optional, parse_query, route,
     unpullable_in_use,
 };
+use crate::api::endpoints::{GetRisk, RiskQuery};
 use crate::api::types::{AwaitedImages, Impact, RegionRisk, Risk, StoreLoss, UnmetPush};
 use crate::health::Outage;
 use crate::model::topology::{NodeId, RegionName, Role};
@@ -20,28 +20,13 @@ use crate::state::query::{NodeInfo, UnderReplicatedPush};
 use crate::util::clock::milliseconds;
 
 pub fn routes() -> Vec<Route> {
-    vec![
-        Route::get("/api/v1/risk", show, Access::GlobalAdmin("risk"))
-            .summary("List the tags that could not be pulled if a region were lost now")
-            .response::<Risk>()
-            .query_param(
-                "lose",
-                "Region to assume lost (default: each region in turn)",
-            )
-            .errors(&[404]),
-    ]
+    vec![route::<GetRisk, _>(show)]
 }
 
 const HINT: &str = "list the regions with `roadstead status`";
 /// The maximum number of tags listed per region.
 const MAX_TAGS: usize = 1000;
 const MAX_UNDER_REPLICATED_PUSHES: usize = 100;
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct RiskQuery {
-    lose: Option<String>,
-}
 
 async fn show(State(api): State<Api>, query: QueryParams<RiskQuery>) -> ApiResult<Risk> {
     let RiskQuery { lose } = parse_query(query, HINT)?;

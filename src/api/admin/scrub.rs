@@ -8,12 +8,12 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use futures_util::future::join_all;
-use serde::Deserialize;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Caller, QueryParams, Route, data_nodes, parse_optional,
-    parse_query,
+    Api, ApiError, ApiResult, Caller, QueryParams, Route, data_nodes, parse_optional, parse_query,
+    route,
 };
+use crate::api::endpoints::{GetScrubReport, ScrubQuery, ScrubReportQuery, StartScrub};
 use crate::api::types::{LostBlob, RegionScrub, ScrubPass, ScrubReport};
 use crate::audit::Outcome;
 use crate::model::proto::peer::v1 as peer;
@@ -22,26 +22,10 @@ use crate::model::topology::RegionName;
 use crate::registry::scrub::percent;
 use crate::state::query::NodeInfo;
 
-const REPORT_PATH: &str = "/api/v1/scrub";
-const RUN_PATH: &str = "/api/v1/scrub/run";
-
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get(REPORT_PATH, report, Access::GlobalAdmin("scrub-report"))
-            .summary("Get the progress and results of each region's integrity check")
-            .response::<ScrubReport>()
-            .query_param("region", "Limit the request to this region")
-            .errors(&[404]),
-        Route::post(RUN_PATH, run, Access::GlobalAdmin("scrub-run"))
-            .summary("Start a full integrity check, replacing any check in progress")
-            .response::<ScrubReport>()
-            .query_param("region", "Limit the request to this region")
-            .query_param(
-                "mib_per_second",
-                "Read rate limit for this check in MiB/s, or 0 for no limit (default: each node's \
-                 configured rate)",
-            )
-            .errors(&[404]),
+        route::<GetScrubReport, _>(report),
+        route::<StartScrub, _>(run),
     ]
 }
 
@@ -50,16 +34,13 @@ const HINT: &str = "see `roadstead scrub run --help`";
 const PEER_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_MIB_PER_SECOND: u64 = 1 << 20;
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct ScrubQuery {
-    region: Option<String>,
-    mib_per_second: Option<u64>,
-}
-
-async fn report(State(api): State<Api>, query: QueryParams<ScrubQuery>) -> ApiResult<ScrubReport> {
-    let (nodes, rate) = parse_selection(&api, query)?;
-    if rate.is_some() {
+async fn report(
+    State(api): State<Api>,
+    query: QueryParams<ScrubReportQuery>,
+) -> ApiResult<ScrubReport> {
+    let query = parse_query(query, HINT)?;
+    let nodes = select_nodes(&api, query.region, query.mib_per_second)?;
+    if query.mib_per_second.is_some() {
         let message = "`mib_per_second` is only valid when starting an integrity check";
         return Err(ApiError::invalid(message, HINT));
     }
@@ -73,10 +54,11 @@ async fn run(
     caller: Caller,
     query: QueryParams<ScrubQuery>,
 ) -> ApiResult<ScrubReport> {
-    let (nodes, mib_per_second) = parse_selection(&api, query)?;
+    let query = parse_query(query, HINT)?;
+    let nodes = select_nodes(&api, query.region, query.mib_per_second)?;
     let request = peer::ScrubRequest {
         start: true,
-        bytes_per_second: mib_per_second.map(|mib| mib << 20),
+        bytes_per_second: query.mib_per_second.map(|mib| mib << 20),
     };
     let started = query_regions(&api, &nodes, request).await;
     let running = started
@@ -88,19 +70,19 @@ async fn run(
     Ok(Json(started))
 }
 
-/// Returns the nodes that the query selects, and the requested rate limit in MiB/s.
-fn parse_selection(
+/// Validates the rate limit, and returns the data nodes of `region`, or of all regions.
+fn select_nodes(
     api: &Api,
-    query: QueryParams<ScrubQuery>,
-) -> Result<(Vec<NodeInfo>, Option<u64>), ApiError> {
-    let query = parse_query(query, HINT)?;
-    if query.mib_per_second > Some(MAX_MIB_PER_SECOND) {
+    region: Option<String>,
+    mib_per_second: Option<u64>,
+) -> Result<Vec<NodeInfo>, ApiError> {
+    if mib_per_second > Some(MAX_MIB_PER_SECOND) {
         let message =
             format!("`mib_per_second` must be at most {MAX_MIB_PER_SECOND}; use 0 for no limit");
         return Err(ApiError::invalid(message, HINT));
     }
-    let only: Option<RegionName> = parse_optional(query.region, HINT)?;
-    Ok((data_nodes(api, only.as_ref())?, query.mib_per_second))
+    let only: Option<RegionName> = parse_optional(region, HINT)?;
+    data_nodes(api, only.as_ref())
 }
 
 /// Sends `request` to all `nodes` concurrently. A node's failure is reported in its own entry.

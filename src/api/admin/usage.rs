@@ -7,30 +7,17 @@ use axum::Json;
 use axum::extract::{Path, State};
 
 use crate::api::admin::call::{
-    Access, Api, ApiResult, Caller, PREFIX_PARAM, Page, PathParam, QueryParams, Route,
-    invalid_image,
+    Api, ApiResult, Caller, IMAGE_HINT, PathParam, QueryParams, Route, invalid_image, page_size,
+    parse_query, route,
 };
+use crate::api::endpoints::{GetGrowth, ListUsage, UsageQuery};
 use crate::api::types::{Growth, GrowthPoint, PrefixUsage, Usage};
 use crate::model::access::Pattern;
 use crate::model::policy::Prefix;
 use crate::state::View;
 
 pub fn routes() -> Vec<Route> {
-    vec![
-        Route::get("/api/v1/usage", list, Access::Authenticated)
-            .summary("List storage and quota usage by prefix")
-            .response::<Usage>()
-            .query_param("last", "The `last` value of the previous page")
-            .query_param("limit", "Maximum number of prefixes per page (up to 1000)"),
-        Route::get(
-            "/api/v1/usage/{*prefix}",
-            growth,
-            Access::PrefixAdmin("usage-show"),
-        )
-        .summary("Get a prefix's storage growth over time, counting only images that still exist")
-        .response::<Growth>()
-        .path_param("prefix", PREFIX_PARAM, "team"),
-    ]
+    vec![route::<ListUsage, _>(list), route::<GetGrowth, _>(growth)]
 }
 
 const MAX_PAGE_SIZE: usize = 1000;
@@ -40,10 +27,10 @@ const MAX_MEASURED_ITEMS: u64 = 50_000;
 async fn list(
     State(api): State<Api>,
     caller: Caller,
-    query: QueryParams<Page>,
+    query: QueryParams<UsageQuery>,
 ) -> ApiResult<Usage> {
-    let page = Page::parse(query)?;
-    let limit = page.limit(MAX_PAGE_SIZE);
+    let page = parse_query(query, IMAGE_HINT)?;
+    let limit = page_size(page.limit, MAX_PAGE_SIZE);
     let administered = caller.administers;
     let walk = api.walk(move |view| {
         // One extra row shows whether there is another page.

@@ -15,8 +15,9 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use crate::api::admin::call::{
-    Access, Api, ApiResult, NodeStatuses, Route, internal_error, node_statuses,
+    Api, ApiResult, NodeStatuses, Route, internal_error, node_statuses, route,
 };
+use crate::api::endpoints::{VerifyBlobs, VerifyMetadata};
 use crate::api::types::{
     BlobVerification, FileCounts, MetadataVerification, NodeHash, OddFile, RegionFiles, Verdict,
 };
@@ -27,16 +28,8 @@ use crate::util::disk_io::may_block;
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get(
-            "/api/v1/verify/metadata",
-            metadata,
-            Access::GlobalAdmin("verify"),
-        )
-        .summary("Verify that all nodes have the same metadata")
-        .response::<MetadataVerification>(),
-        Route::get("/api/v1/verify/blobs", blobs, Access::GlobalAdmin("verify"))
-            .summary("Verify that each region's blob files match the metadata; may take minutes")
-            .response::<BlobVerification>(),
+        route::<VerifyMetadata, _>(metadata),
+        route::<VerifyBlobs, _>(blobs),
     ]
 }
 

@@ -3,8 +3,9 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The error for a blob that no member has, as opposed to one in an unreachable region.
-pub(crate) const BLOB_IS_LOST: &str = "the blob is lost: no region stores it";
+/// The error code for the download of a blob that no member has. An unreferenced blob, and one in
+/// an unreachable region, have other codes.
+pub(crate) const BLOB_IS_LOST: &str = "NAME_UNKNOWN";
 
 /// Response of `GET` and `PUT /api/v1/backup`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]

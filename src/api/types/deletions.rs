@@ -3,9 +3,9 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-/// The `next` field of the error response when a deletion is refused because an item is protected,
-/// for example by a legal hold or an immutable tag.
-pub const NOTHING_DELETED: &str = "nothing was deleted";
+/// The error code for a deletion that is refused because an item is protected, for example by a
+/// legal hold or an immutable tag. A dry run has this code for no other reason.
+pub const DELETION_REFUSED: &str = "REFUSED";
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]

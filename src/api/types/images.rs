@@ -8,6 +8,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::api::types::scanners::PullDecision;
+pub(crate) use crate::model::untagged::{UntaggedManifest, UntaggedManifests};
 
 /// The error code for a request to repeat once an image has been fetched from its upstream.
 pub const STILL_FETCHING: &str = "STILL_FETCHING";
@@ -155,7 +156,9 @@ pub struct ImageRow {
 }
 
 /// The order of a tag listing. Tags with the same push time are sorted by name.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, Deserialize, clap::ValueEnum)]
+#[derive(
+    Clone, Copy, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema, clap::ValueEnum,
+)]
 #[serde(rename_all = "lowercase")]
 pub enum TagOrder {
     #[default]
@@ -257,26 +260,4 @@ pub struct RepositoryShown {
     pub is_frozen: bool,
     /// Whether `anonymous-from` opens it to some networks.
     pub has_anonymous_networks: bool,
-}
-
-/// Response of `GET /api/v1/untagged/NAME`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct UntaggedManifests {
-    pub repository: String,
-    /// Days after which the effective policy deletes untagged manifests; null if they are kept.
-    pub days: Option<u32>,
-    /// Untagged manifests, sorted by digest.
-    pub manifests: Vec<UntaggedManifest>,
-    /// Pass this value as `?last=` to get the next page; null on the last page.
-    pub last: Option<String>,
-    pub staleness_ms: Option<u64>,
-}
-
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-pub struct UntaggedManifest {
-    pub digest: String,
-    /// Push time in milliseconds since the Unix epoch.
-    pub pushed_at_ms: u64,
-    /// Minimum time until the manifest is deleted; null if it is kept.
-    pub seconds_left: Option<u64>,
 }

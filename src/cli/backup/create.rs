@@ -8,11 +8,11 @@ use std::cell::RefCell;
 use std::num::NonZeroUsize;
 use std::time::Duration;
 
-use reqwest::Method;
 use serde::Serialize;
 use tokio::signal::unix::{SignalKind, signal};
 
-use crate::api::types::{BackupReport, BackupState};
+use crate::api::endpoints::{GetBackupState, RecordBackup};
+use crate::api::types::BackupReport;
 use crate::cli::backup::download;
 use crate::cli::backup::location::Location;
 use crate::cli::backup::report::{location_failure, render_digests};
@@ -23,8 +23,6 @@ use crate::model::oci::Digest;
 use crate::node::backup;
 use crate::node::backup::{Manifest, Pruned, Store, Writer};
 use crate::util::clock::Clock;
-
-const BACKUP_STATE_PATH: &str = "/api/v1/backup";
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -60,7 +58,7 @@ struct CreateReport {
 
 pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failure> {
     let store = args.location.open()?;
-    let state: BackupState = client.get(BACKUP_STATE_PATH).await?;
+    let state = client.send(GetBackupState {}).await?;
     let stores = state.blob_stores.into_iter();
     let regions: Vec<_> = stores.map(|store| (store.region, store.url)).collect();
     // The backup location must not overlap the storage of any region's blobs.
@@ -162,12 +160,12 @@ async fn create(
 /// Reports the backup to the cluster. The backup is usable even if this fails.
 async fn record_backup(client: &Client, elapsed: Duration, created: &mut CreateReport) {
     let elapsed_ms = u64::try_from(elapsed.as_millis()).unwrap_or(u64::MAX);
-    let report = BackupReport {
+    let body = BackupReport {
         age_ms: elapsed_ms.saturating_add(created.manifest.staleness_ms.unwrap_or_default()),
         with_blobs: created.manifest.with_blobs,
     };
-    match client.send(Method::PUT, BACKUP_STATE_PATH, &report).await {
-        Ok(BackupState { .. }) => created.recorded = true,
+    match client.send(RecordBackup { body }).await {
+        Ok(_) => created.recorded = true,
         Err(failure) => created.warnings.push(format!(
             "the cluster did not record this backup for `status` and metrics: {}",
             failure.body().error.message

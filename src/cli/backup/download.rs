@@ -12,6 +12,7 @@ use futures_util::{StreamExt, stream};
 use reqwest::Response;
 
 use crate::api::admin::STALENESS;
+use crate::api::endpoints::{DownloadBlob, DownloadSnapshot};
 use crate::api::types::BLOB_IS_LOST;
 use crate::blobs::file_tree::Chunks;
 use crate::cli::backup::report::location_failure;
@@ -56,7 +57,7 @@ fn body_stream(response: Response) -> Chunks<'static> {
 pub async fn snapshot(client: &Client, writer: &Writer<'_>) -> Result<Draft, Failure> {
     let mut unavailable = None;
     for server in client.responsive_first() {
-        let request = client.get_stream(server, "/api/v1/backup/metadata", SNAPSHOT_TIMEOUT);
+        let request = client.download(server, DownloadSnapshot {}, SNAPSHOT_TIMEOUT);
         let response = match request.await {
             Ok(Some(response)) => response,
             Ok(None) => continue,
@@ -76,7 +77,7 @@ pub async fn snapshot(client: &Client, writer: &Writer<'_>) -> Result<Draft, Fai
         draft.manifest.staleness_ms = staleness_ms;
         return Ok(draft);
     }
-    Err(unavailable.unwrap_or_else(|| no_response(&client.servers().join(", "))))
+    Err(unavailable.unwrap_or_else(|| no_response(&client.servers().join(", "), None)))
 }
 
 /// Copies a blob into the backup. Returns false if servers respond, but none provides the blob.
@@ -87,13 +88,15 @@ pub async fn blob(
     digest: &Digest,
     lost: &RefCell<BTreeSet<String>>,
 ) -> Result<bool, Failure> {
-    let path = format!("/api/v1/backup/blobs/{digest}");
     let mut has_response = false;
     for server in client.responsive_first() {
-        let response = client.get_stream(server, &path, BLOB_TIMEOUT).await;
+        let request = DownloadBlob {
+            digest: digest.to_string(),
+        };
+        let response = client.download(server, request, BLOB_TIMEOUT).await;
         if response
             .as_ref()
-            .is_err_and(|failure| failure.message().contains(BLOB_IS_LOST))
+            .is_err_and(|failure| failure.api_code() == Some(BLOB_IS_LOST))
         {
             lost.borrow_mut().insert(digest.to_string());
             return Ok(false);

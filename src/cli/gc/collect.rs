@@ -6,24 +6,26 @@
 
 use std::time::Duration;
 
-use reqwest::Method;
-
+use crate::api::endpoints::{GetGcProgress, StartGc, StartGcNow};
 use crate::api::types::{GarbageRun, GarbageRuns};
 use crate::cli::output::Format;
 use crate::cli::passes::{Pass, Stage, ensure_all_responded};
 use crate::cli::{output, passes};
 use crate::client::{Client, Failure};
 
-pub const GC_RUN_PATH: &str = "/api/v1/garbage/run";
-
 pub async fn run(
     client: &Client,
-    path: &str,
+    skips_grace_period: bool,
     timeout: Duration,
     format: Format,
 ) -> Result<(), Failure> {
-    let initial: GarbageRuns = client.call(Method::POST, path).await?;
-    let regions = passes::wait(client, GC_RUN_PATH, initial.regions, timeout).await?;
+    let initial = if skips_grace_period {
+        client.send(StartGcNow {}).await?
+    } else {
+        client.send(StartGc {}).await?
+    };
+    let poll = async |deadline| Ok(client.poll(GetGcProgress {}, deadline).await?.regions);
+    let regions = passes::wait(initial.regions, timeout, poll).await?;
     let runs = GarbageRuns { regions };
     format.show(&runs, render)?;
     check_outcome(&runs)

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use reqwest::Method;
-
+use crate::api::endpoints::{PauseGc, ResumeGc};
 use crate::api::types::{GarbagePause, GarbagePaused};
 use crate::cli::gc::{collect, plan};
 use crate::cli::output;
@@ -47,27 +46,15 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             if now && !plan::confirm_now(client.clone(), yes, format).await? {
                 return Ok(());
             }
-            let path = if now {
-                plan::GC_NOW_PATH
-            } else {
-                collect::GC_RUN_PATH
-            };
-            collect::run(&client, path, timeout, format).await
+            collect::run(&client, now, timeout, format).await
         }
-        Command::Pause => set_paused(Method::PUT, &client, format).await,
-        Command::Resume => set_paused(Method::DELETE, &client, format).await,
+        Command::Pause => format.show(&client.send(PauseGc {}).await?, render),
+        Command::Resume => format.show(&client.send(ResumeGc {}).await?, render),
     }
 }
 
-/// Pauses garbage collection with `PUT`, or resumes it with `DELETE`.
-async fn set_paused(method: Method, client: &Client, format: Format) -> Result<(), Failure> {
-    let path = "/api/v1/garbage/pause";
-    let state: GarbagePaused = client.call(method, path).await?;
-    format.show(&state, |state| render(state.paused.as_ref()))
-}
-
-fn render(paused: Option<&GarbagePause>) -> String {
-    match paused {
+fn render(state: &GarbagePaused) -> String {
+    match &state.paused {
         None => "garbage collection is enabled in all regions\n".to_owned(),
         Some(GarbagePause { by, at_ms }) => format!(
             "garbage collection is paused in all regions (by {by} at {})\nto resume: roadstead gc resume\n",

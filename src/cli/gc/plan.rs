@@ -4,6 +4,7 @@
 //! deleted, and `stays` totals those that are kept, by reason (`why`). `obstacle` is the reason why
 //! garbage collection is blocked.
 
+use crate::api::endpoints::{GcPlanQuery, PlanGc, PlanGcNow};
 use crate::api::types::{GarbageCount, GarbagePlan, GarbageReport, GarbageThing, RegionGarbage};
 use crate::cli::output;
 use crate::cli::output::Format;
@@ -11,10 +12,8 @@ use crate::cli::passes::ensure_all_responded;
 use crate::client::{Client, FILE_SCAN_TIMEOUT, Failure};
 use crate::model::topology::RegionName;
 
-const GC_PLAN_PATH: &str = "/api/v1/garbage";
-pub const GC_NOW_PATH: &str = "/api/v1/garbage/now";
 /// The number of blobs requested per page with `--list`.
-const PAGE_SIZE: usize = 1000;
+const PAGE_SIZE: u32 = 1000;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
@@ -28,12 +27,12 @@ pub struct Args {
 
 pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failure> {
     let client = client.with_timeout(FILE_SCAN_TIMEOUT);
-    let limit = if args.list { PAGE_SIZE } else { 0 };
-    let mut path = format!("{GC_PLAN_PATH}?limit={limit}");
-    if let Some(region) = &args.region {
-        path += &format!("&region={region}");
-    }
-    let mut report: GarbageReport = client.get(&path).await?;
+    let query = GcPlanQuery {
+        region: args.region.as_ref().map(RegionName::to_string),
+        after: None,
+        limit: Some(if args.list { PAGE_SIZE } else { 0 }),
+    };
+    let mut report = client.send(PlanGc { query }).await?;
     if args.list {
         for region in &mut report.plan.regions {
             fetch_remaining_pages(&client, region).await?;
@@ -53,10 +52,10 @@ pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failu
 
 /// Shows what `gc run --now` would delete, and asks for confirmation.
 pub async fn confirm_now(client: Client, yes: bool, format: Format) -> Result<bool, Failure> {
-    let plan: GarbagePlan = client
+    let plan = client
         .clone()
         .with_timeout(FILE_SCAN_TIMEOUT)
-        .get(GC_NOW_PATH)
+        .send(PlanGcNow {})
         .await?;
     let preview = render_garbage(&plan, false).trim_end().to_owned()
         + "\n\n\
@@ -138,11 +137,12 @@ async fn fetch_remaining_pages(client: &Client, region: &mut RegionGarbage) -> R
     while region.more
         && let Some(last) = region.things.last()
     {
-        let path = format!(
-            "{GC_PLAN_PATH}?limit={PAGE_SIZE}&region={}&after={}",
-            region.name, last.digest
-        );
-        let mut page: GarbagePlan = client.get(&path).await?;
+        let query = GcPlanQuery {
+            region: Some(region.name.clone()),
+            after: Some(last.digest.clone()),
+            limit: Some(PAGE_SIZE),
+        };
+        let mut page = client.send(PlanGc { query }).await?.plan;
         let is_same_node = |next: &RegionGarbage| next.node == region.node;
         let next = page.regions.iter().position(is_same_node);
         let Some(next) = next.map(|index| page.regions.swap_remove(index)) else {

@@ -2,15 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use reqwest::Method;
-
+use crate::api::endpoints::{BlockImage, ListBlocks, PreviewBlock, UnblockImage};
 use crate::api::types::{BlockChange, BlockPreview, Blocks, NewBlock};
 use crate::cli::output::{self, Columns, Format};
 use crate::client::{Client, Failure};
 use crate::model::access::Pattern;
 use crate::transfer::reference::TypedName;
-
-const BLOCKS_PATH: &str = "/api/v1/blocks";
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -62,12 +59,7 @@ pub(super) fn parse_image(text: &str) -> Result<String, String> {
 
 pub async fn run(command: Command, client: &Client, format: Format) -> Result<(), Failure> {
     // A block does not depend on the name before a digest.
-    let path = |image: &str| {
-        format!(
-            "{BLOCKS_PATH}/{}",
-            image.rsplit('@').next().unwrap_or(image)
-        )
-    };
+    let subject = |image: &str| image.rsplit('@').next().unwrap_or(image).to_owned();
     let pending = match command {
         Command::Block {
             image,
@@ -75,7 +67,8 @@ pub async fn run(command: Command, client: &Client, format: Format) -> Result<()
             dry_run,
             yes,
         } => {
-            let preview: BlockPreview = client.get(&path(&image)).await?;
+            let image = subject(&image);
+            let preview = client.send(PreviewBlock { image }).await?;
             let Some(reason) = reason.filter(|_| !dry_run) else {
                 return format.show(&preview, |it| {
                     render_preview(it) + "dry run: nothing was changed\n"
@@ -91,20 +84,21 @@ pub async fn run(command: Command, client: &Client, format: Format) -> Result<()
             if !output::confirm(client.cluster(), "Block this image?", yes)? {
                 return Ok(());
             }
-            let change = place(client, &path(&preview.digest), &NewBlock { reason }).await?;
+            let change = place(client, &preview.digest, &reason).await?;
             let is_stored = !preview.images.is_empty();
             format.show(&change, |change| render_block(change, is_stored))?;
             change.pending_regions
         }
         Command::Unblock { image } => {
-            let change: BlockChange = client.call(Method::DELETE, &path(&image)).await?;
+            let image = subject(&image);
+            let change = client.send(UnblockImage { image }).await?.value;
             format.show(&change, |it| {
                 format!("lifted the block of {}\n", changed(it).join(", "))
             })?;
             change.pending_regions
         }
         Command::Blocks => {
-            let list: Blocks = client.get(BLOCKS_PATH).await?;
+            let list = client.send(ListBlocks {}).await?;
             format.show(&list, |list| {
                 Columns::of(&list.blocks)
                     .column("DIGEST", |it| &it.digest)
@@ -120,13 +114,16 @@ pub async fn run(command: Command, client: &Client, format: Format) -> Result<()
 }
 
 /// Tries each server in turn. Unlike most changes, a block can safely be repeated.
-async fn place(client: &Client, path: &str, block: &NewBlock) -> Result<BlockChange, Failure> {
+async fn place(client: &Client, digest: &str, reason: &str) -> Result<BlockChange, Failure> {
     let mut remaining = client.filter_servers(|_| true);
     loop {
-        match (
-            remaining.send(Method::PUT, path, block).await,
-            remaining.servers(),
-        ) {
+        let request = BlockImage {
+            image: digest.to_owned(),
+            body: NewBlock {
+                reason: reason.to_owned(),
+            },
+        };
+        match (remaining.send(request).await, remaining.servers()) {
             (Err(failure), [first, _, ..]) if !failure.is_refused() => {
                 remaining = remaining.filter_servers(|server| server != first)
             }
@@ -137,7 +134,7 @@ async fn place(client: &Client, path: &str, block: &NewBlock) -> Result<BlockCha
 
 /// Fails unless every region confirms that it has the current blocks.
 pub async fn confirm_regions(client: &Client) -> Result<(), Failure> {
-    require_none(pending_in(client.get(BLOCKS_PATH).await?)?)
+    require_none(pending_in(client.send(ListBlocks {}).await?)?)
 }
 
 fn pending_in(list: Blocks) -> Result<BTreeSet<String>, Failure> {

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use reqwest::Method;
-
+use crate::api::endpoints::CreateCopy;
 use crate::api::types::{CopiedImage, CopyImage};
 use crate::cli::output;
 use crate::cli::output::Format;
@@ -35,7 +34,7 @@ pub async fn request(client: &Client, args: &CopyArgs) -> Result<CopiedImage, Fa
         allow_blocked: args.allow_blocked,
     };
     let client = client.clone().with_timeout(REQUEST_TIMEOUT);
-    client.send(Method::POST, "/api/v1/copy", &body).await
+    client.send(CreateCopy { body }).await
 }
 
 pub fn show(copied: &CopiedImage, args: &CopyArgs, format: Format) -> Result<(), Failure> {

@@ -6,7 +6,8 @@ use std::time::Duration;
 use reqwest::{Method, StatusCode};
 use serde_json::Value;
 
-use crate::api::types::{DeleteReport, DeleteRequest, NOTHING_DELETED, WithUsers};
+use crate::api::endpoints::DeleteImages;
+use crate::api::types::{DELETION_REFUSED, DeleteReport, DeleteRequest, WithUsers};
 use crate::cli::images::risk::{current_impact, render_awaited, render_images};
 use crate::cli::output;
 use crate::cli::output::Format;
@@ -17,7 +18,6 @@ use crate::model::oci::RepositoryName;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
 /// Deleting a large repository takes many log entries.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(1800);
-const DELETIONS_PATH: &str = "/api/v1/deletions";
 
 #[derive(Debug, clap::Args)]
 pub struct DeleteArgs {
@@ -171,18 +171,16 @@ async fn request(
         dry_run,
         plan,
     };
-    client
-        .send(Method::POST, DELETIONS_PATH, &body)
-        .await
-        .map_err(|failure| {
+    client.send(DeleteImages { body }).await.map_err(|failure| {
+        let is_protected = failure.api_code() == Some(DELETION_REFUSED);
+        // Exit code 1 for a denied deletion is part of the compatibility promise.
+        if failure.is_refused() && (!dry_run || is_protected) {
             let error = failure.body().error;
-            // Exit code 1 for a denied deletion is part of the compatibility promise.
-            if failure.is_refused() && (!dry_run || error.next == NOTHING_DELETED) {
-                Failure::other(error.message, error.next)
-            } else {
-                failure
-            }
-        })
+            Failure::other(error.message, error.next)
+        } else {
+            failure
+        }
+    })
 }
 
 fn render_preview(report: &DeleteReport) -> String {

@@ -2,6 +2,7 @@
 //!
 //! The command prints nothing until it has every page, so a failure never leaves a partial result.
 
+use crate::api::endpoints::{ImageSearchQuery, SearchImages};
 use crate::api::types::{FoundImage, SearchResults, VulnerabilityStatus, WithUsers};
 use crate::cli::output;
 use crate::cli::output::Format;
@@ -26,21 +27,17 @@ pub struct FindArgs {
 }
 
 impl FindArgs {
-    fn path(&self, last: Option<&str>) -> String {
-        let layer = self.layer.as_ref().map(Digest::to_string);
-        let mut query = form_urlencoded::Serializer::new(String::new());
-        for (key, value) in [
-            ("name", self.name.as_deref()),
-            ("layer", layer.as_deref()),
-            ("cve", self.cve.as_deref()),
-            ("prefix", self.prefix.as_deref()),
-            ("last", last),
-        ] {
-            if let Some(value) = value {
-                query.append_pair(key, value);
-            }
-        }
-        format!("/api/v1/search?{}", query.finish())
+    /// Returns the request for the page after `last`.
+    fn request(&self, last: Option<String>) -> SearchImages {
+        let query = ImageSearchQuery {
+            name: self.name.clone(),
+            layer: self.layer.as_ref().map(Digest::to_string),
+            cve: self.cve.clone(),
+            prefix: self.prefix.clone(),
+            last,
+            limit: None,
+        };
+        SearchImages { query }
     }
 
     /// Returns a likely mistake in the arguments of a search without a definite match.
@@ -70,10 +67,10 @@ impl FindArgs {
 }
 
 pub async fn run(client: &Client, args: &FindArgs, format: Format) -> Result<(), Failure> {
-    let mut found: WithUsers<SearchResults> = client.get(&args.path(None)).await?;
+    let mut found = client.send(args.request(None)).await?;
     let results = &mut found.response;
     while let Some(last) = results.last.take() {
-        let page: WithUsers<SearchResults> = client.get(&args.path(Some(&last))).await?;
+        let page = client.send(args.request(Some(last))).await?;
         found.in_use.extend(page.in_use);
         let page = page.response;
         results.images.extend(page.images);

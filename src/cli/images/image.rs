@@ -4,7 +4,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::api::types::{Extent, Images, TagOrder, Where, WithUsers};
+use crate::api::endpoints::LocateImage;
+use crate::api::types::{Extent, Images, TagOrder};
 use crate::cli::images::copy::CopyArgs;
 use crate::cli::images::delete::DeleteArgs;
 use crate::cli::images::replicas::{
@@ -156,7 +157,8 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
         Command::Pulls(args) => pulls::run(&client, &args, format).await,
         Command::Find(args) => find::run(&client, &args, format).await,
         Command::Where { image } => {
-            let found: WithUsers<Where> = client.get(&format!("/api/v1/images/{image}")).await?;
+            let image = image.to_string();
+            let found = client.send(LocateImage { image }).await?;
             format.show(&found, |found| {
                 let users = found
                     .clusters()

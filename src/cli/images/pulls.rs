@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::api::endpoints::{ListPulls, PullsQuery};
 use crate::api::types::Pulls;
 use crate::cli::images::blocks::parse_image;
 use crate::cli::images::tags::short_digest;
@@ -19,12 +20,14 @@ pub struct PullsArgs {
 }
 
 pub async fn run(client: &Client, args: &PullsArgs, format: Format) -> Result<(), Failure> {
-    let path = format!(
-        "/api/v1/pulls/{}?since={}s",
-        args.reference,
-        args.since.as_secs()
-    );
-    format.show(&client.get(&path).await?, render)
+    let request = ListPulls {
+        image: args.reference.clone(),
+        query: PullsQuery {
+            since: Some(format!("{}s", args.since.as_secs())),
+            totals: None,
+        },
+    };
+    format.show(&client.send(request).await?, render)
 }
 
 fn render(found: &Pulls) -> String {

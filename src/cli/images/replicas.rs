@@ -7,9 +7,9 @@
 
 use std::time::Duration;
 
-use reqwest::Method;
 use tokio::time::Instant;
 
+use crate::api::endpoints::{LocateImage, PinImage};
 use crate::api::types::{Extent, Pin, Pinned, Where, WhereRegion};
 use crate::cli::output;
 use crate::cli::output::Format;
@@ -81,11 +81,11 @@ pub(super) async fn pin(
     image: &ImageName,
     regions: &[RegionName],
 ) -> Result<Pinned, Failure> {
-    let request = Pin {
+    let body = Pin {
         image: image.to_string(),
         regions: regions.iter().map(RegionName::to_string).collect(),
     };
-    client.send(Method::POST, "/api/v1/pins", &request).await
+    client.send(PinImage { body }).await
 }
 
 pub(super) fn render_pinned(pinned: &Pinned, image: &ImageName, regions: &[RegionName]) -> String {
@@ -119,13 +119,15 @@ impl ReplicationWait<'_> {
     /// Polls until every region has the image or the timeout expires, retrying transient errors.
     pub(super) async fn run(&self, client: &Client, format: Format) -> Result<(), Failure> {
         let deadline = Instant::now() + self.timeout;
-        let path = format!("/api/v1/images/{}", self.image);
-        let mut response = match client.get(&path).await {
+        let request = || LocateImage {
+            image: self.image.to_string(),
+        };
+        let mut response = match client.send(request()).await {
             // A wrong `--server` fails immediately.
             Err(failure) if failure.is_transient() && !failure.is_no_server() => {
-                client.poll(&path, deadline).await?
+                client.poll(request(), deadline).await?.response
             }
-            response => response?,
+            located => located?.response,
         };
         let mut progress = Progress::new("waiting");
         loop {
@@ -178,7 +180,7 @@ impl ReplicationWait<'_> {
                 ));
             }
             tokio::time::sleep(POLL_INTERVAL).await;
-            response = client.poll(&path, deadline).await?;
+            response = client.poll(request(), deadline).await?.response;
         }
     }
 

@@ -3,12 +3,11 @@
 //! In a paginated response, `last` is the cursor for the next page. `staleness_ms` is set if the
 //! responding region has lost contact with the leader.
 
+use crate::api::endpoints::{ListRepositories, ListUntagged, RepositoriesQuery, UntaggedQuery};
 use crate::api::types::{Repositories, RepositoryShown, UntaggedManifests};
 use crate::cli::images::delete;
 use crate::cli::images::delete::DeleteArgs;
-use crate::cli::images::tags::{
-    REQUEST_TIMEOUT, format_size, page_after, repository_tags, short_digest,
-};
+use crate::cli::images::tags::{REQUEST_TIMEOUT, format_size, repository_tags, short_digest};
 use crate::cli::output;
 use crate::cli::output::Format;
 use crate::client::{Client, Failure};
@@ -52,10 +51,16 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
     let client = client.with_timeout(REQUEST_TIMEOUT);
     match command {
         Command::List => {
-            let path = "/api/v1/repositories";
-            let mut list: Repositories = client.get(path).await?;
-            while let Some(last) = &list.last {
-                let page: Repositories = client.get(&page_after(path, last)).await?;
+            let page_after = |last| {
+                let query = RepositoriesQuery {
+                    last,
+                    ..Default::default()
+                };
+                client.send(ListRepositories { query })
+            };
+            let mut list = page_after(None).await?;
+            while list.last.is_some() {
+                let page = page_after(list.last).await?;
                 list.repositories.extend(page.repositories);
                 list.staleness_ms = list.staleness_ms.max(page.staleness_ms);
                 list.last = page.last;
@@ -70,10 +75,17 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             delete::run(&client, repository.as_str(), &how, format).await
         }
         Command::Untagged { repository } => {
-            let path = format!("/api/v1/untagged/{repository}");
-            let mut list: UntaggedManifests = client.get(&path).await?;
-            while let Some(last) = &list.last {
-                let page: UntaggedManifests = client.get(&page_after(&path, last)).await?;
+            let page_after = |last| {
+                let name = repository.to_string();
+                let query = UntaggedQuery {
+                    last,
+                    ..Default::default()
+                };
+                client.send(ListUntagged { name, query })
+            };
+            let mut list = page_after(None).await?;
+            while list.last.is_some() {
+                let page = page_after(list.last).await?;
                 list.manifests.extend(page.manifests);
                 list.last = page.last;
             }

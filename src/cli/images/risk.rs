@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::api::endpoints::{GetRisk, GetUpstream, RiskQuery};
 use crate::api::types::{AwaitedImages, Blocked, Impact, LOSS_REMEDY, RegionRisk, Risk, UnmetPush};
 use crate::cli::images::tags::REQUEST_TIMEOUT;
 use crate::cli::kubernetes::coverage::UpstreamRisk;
@@ -30,17 +31,15 @@ pub struct Args {
 pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failure> {
     let client = client.with_timeout(4 * REQUEST_TIMEOUT);
     if let Some(name) = args.lose_upstream {
-        let upstream = client.get(&format!("/api/v1/upstreams/{name}")).await?;
+        let upstream = client.send(GetUpstream { name }).await?;
         return format.show(
             &UpstreamRisk::of(upstream, in_use::list(&client, None).await?),
             UpstreamRisk::render,
         );
     }
-    let path = match args.lose {
-        Some(region) => format!("/api/v1/risk?lose={region}"),
-        None => "/api/v1/risk".to_owned(),
-    };
-    let report: Risk = client.get(&path).await?;
+    let lose = args.lose.as_ref().map(RegionName::to_string);
+    let query = RiskQuery { lose };
+    let report = client.send(GetRisk { query }).await?;
     format.show(&report, render)
 }
 
@@ -112,7 +111,8 @@ pub(super) fn render_awaited(awaited: &AwaitedImages) -> String {
 
 /// Returns the pulls and pushes that fail now.
 pub async fn current_impact(client: &Client) -> Result<Impact, Failure> {
-    Ok(match client.get("/api/v1/risk").await? {
+    let query = RiskQuery::default();
+    Ok(match client.send(GetRisk { query }).await? {
         Risk::All { now, .. } => now,
         Risk::One(_) => Impact::default(),
     })

@@ -3,6 +3,7 @@
 //! An `ImageVerdict` is the API's report on one manifest. Its `findings` are vulnerabilities, and
 //! its `objection` is the reason why policies deny a pull or warn about it.
 
+use crate::api::endpoints::GetFindings;
 use crate::api::types::{ImageScan, ImageVerdict, ImageVerdicts, PullDecision};
 use crate::cli::images::tags::short_digest;
 use crate::cli::output;
@@ -11,7 +12,8 @@ use crate::client::{Client, Failure};
 use crate::model::oci::ImageName;
 
 pub async fn show(client: &Client, image: &ImageName, format: Format) -> Result<(), Failure> {
-    let results: ImageVerdicts = client.get(&format!("/api/v1/findings/{image}")).await?;
+    let image = image.to_string();
+    let results = client.send(GetFindings { image }).await?;
     format.show(&results, render)
 }
 

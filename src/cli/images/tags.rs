@@ -5,6 +5,7 @@
 
 use std::time::Duration;
 
+use crate::api::endpoints::{GetRepository, ImagesQuery, ListImages, TagQuery};
 use crate::api::types::{Images, RepositoryShown};
 use crate::cli::output;
 use crate::client::{Client, Failure};
@@ -12,18 +13,18 @@ use crate::model::oci::RepositoryName;
 
 pub const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Returns the path of the page after `last`. Names and tags need no escaping in a query string.
-pub fn page_after(path: &str, last: &str) -> String {
-    let separator = if path.contains('?') { '&' } else { '?' };
-    format!("{path}{separator}last={last}")
-}
-
 /// Fetches every tag of every repository.
 pub async fn all_tags(client: &Client) -> Result<Images, Failure> {
-    let path = "/api/v1/images";
-    let mut list: Images = client.get(path).await?;
-    while let Some(last) = &list.last {
-        let page: Images = client.get(&page_after(path, last)).await?;
+    let page_after = |last| {
+        let query = ImagesQuery {
+            last,
+            ..Default::default()
+        };
+        client.send(ListImages { query })
+    };
+    let mut list = page_after(None).await?;
+    while list.last.is_some() {
+        let page = page_after(list.last).await?;
         list.images.extend(page.images);
         list.staleness_ms = list.staleness_ms.max(page.staleness_ms);
         list.last = page.last;
@@ -37,15 +38,19 @@ pub async fn repository_tags(
     repository: &RepositoryName,
     search: &str,
 ) -> Result<RepositoryShown, Failure> {
-    let path = format!("/api/v1/repositories/{repository}");
-    let search: String = form_urlencoded::byte_serialize(search.as_bytes()).collect();
-    let path = match search.as_str() {
-        "" => path,
-        search => format!("{path}?search={search}"),
+    let page_after = |last| {
+        let name = repository.to_string();
+        let search = (!search.is_empty()).then(|| search.to_owned());
+        let query = TagQuery {
+            search,
+            last,
+            ..Default::default()
+        };
+        client.send(GetRepository { name, query })
     };
-    let mut list: RepositoryShown = client.get(&path).await?;
-    while let Some(last) = &list.last {
-        let page: RepositoryShown = client.get(&page_after(&path, last)).await?;
+    let mut list = page_after(None).await?;
+    while list.last.is_some() {
+        let page = page_after(list.last).await?;
         list.tags.extend(page.tags);
         list.staleness_ms = list.staleness_ms.max(page.staleness_ms);
         list.last = page.last;

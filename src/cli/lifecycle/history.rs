@@ -6,8 +6,7 @@
 
 use std::time::Duration;
 
-use reqwest::Method;
-
+use crate::api::endpoints::{GetTagHistory, RestoreImages};
 use crate::api::types::{Restore, Restored, TagHistory, TagMove};
 use crate::cli::output;
 use crate::cli::output::Format;
@@ -80,7 +79,7 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                     .first()
                     .and_then(|current| current.digest.clone()),
             };
-            restore(&client, &body, format).await
+            restore(&client, body, format).await
         }
     }
 }
@@ -92,15 +91,16 @@ pub async fn undelete(args: Undelete, client: Client, format: Format) -> Result<
         from: None,
         since: args.since,
     };
-    restore(&client.with_timeout(REQUEST_TIMEOUT), &body, format).await
+    restore(&client.with_timeout(REQUEST_TIMEOUT), body, format).await
 }
 
 async fn history(client: &Client, image: &ImageName) -> Result<TagHistory, Failure> {
-    client.get(&format!("/api/v1/history/{image}")).await
+    let image = image.to_string();
+    client.send(GetTagHistory { image }).await
 }
 
-async fn restore(client: &Client, body: &Restore, format: Format) -> Result<(), Failure> {
-    let restored: Restored = client.send(Method::POST, "/api/v1/restore", body).await?;
+async fn restore(client: &Client, body: Restore, format: Format) -> Result<(), Failure> {
+    let restored = client.send(RestoreImages { body }).await?.value;
     format.show(&restored, render_restored)
 }
 

@@ -2,8 +2,7 @@
 
 use std::time::Duration;
 
-use reqwest::Method;
-
+use crate::api::endpoints::{ListHolds, PutHold, ReleaseHold};
 use crate::api::types::{Hold, Holds, NewHold};
 use crate::cli::images::image::retry_while_fetching;
 use crate::cli::output;
@@ -12,7 +11,6 @@ use crate::client::{Client, Failure};
 use crate::model::oci::ImageName;
 use crate::model::timestamp;
 
-const HOLDS_PATH: &str = "/api/v1/holds";
 /// How long `hold set` waits for the server to fetch an incompletely cached image.
 const FETCH_TIMEOUT: Duration = Duration::from_secs(3600);
 
@@ -50,12 +48,12 @@ fn parse_end_of_day(text: &str) -> Result<u64, String> {
 pub async fn run(command: Command, client: Client, format: Format) -> Result<(), Failure> {
     match command {
         Command::Set { image, until } => {
-            let body = NewHold { until_ms: until };
-            let path = path(&image);
-            let before: Holds = client.get(HOLDS_PATH).await?;
-            let held: Hold =
-                retry_while_fetching(FETCH_TIMEOUT, || client.send(Method::PUT, &path, &body))
-                    .await?;
+            let request = || PutHold {
+                image: image.to_string(),
+                body: NewHold { until_ms: until },
+            };
+            let before = client.send(ListHolds {}).await?;
+            let held = retry_while_fetching(FETCH_TIMEOUT, || client.send(request())).await?;
             let is_same =
                 |old: &&Hold| (&old.repository, &old.digest) == (&held.repository, &held.digest);
             if let Some(old) = before.holds.iter().find(is_same) {
@@ -77,20 +75,17 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             })
         }
         Command::End { image } => {
-            let ended: Hold = client.call(Method::DELETE, &path(&image)).await?;
+            let image = image.to_string();
+            let ended = client.send(ReleaseHold { image }).await?;
             format.show(&ended, |hold| {
                 format!("{}@{} is no longer on hold\n", hold.repository, hold.digest)
             })
         }
         Command::List => {
-            let holds: Holds = client.get(HOLDS_PATH).await?;
+            let holds = client.send(ListHolds {}).await?;
             format.show(&holds, render)
         }
     }
-}
-
-fn path(image: &ImageName) -> String {
-    format!("{HOLDS_PATH}/{image}")
 }
 
 fn render(holds: &Holds) -> String {

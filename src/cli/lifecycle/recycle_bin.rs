@@ -4,9 +4,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use reqwest::Method;
-use serde::de::IgnoredAny;
-
+use crate::api::endpoints::{BinQuery, GetRepository, ListRecycleBin, PurgeRecycleBin, TagQuery};
 use crate::api::types::{Bin, BinnedManifest, Emptied, WithUsers};
 use crate::cli::images::delete::warn_if_in_use;
 use crate::cli::output;
@@ -90,11 +88,11 @@ async fn empty(
     let mut refused = Vec::new();
     for (repository, digests) in &bins {
         for selection in selections(digests, yes) {
-            let path = format!("/api/v1/bin/{repository}{selection}");
-            match client.call::<Emptied>(Method::DELETE, &path).await {
+            let name = format!("{repository}{selection}");
+            match client.send(PurgeRecycleBin { name }).await {
                 Ok(part) => {
-                    emptied.manifests += part.manifests;
-                    emptied.bytes += part.bytes;
+                    emptied.manifests += part.response.manifests;
+                    emptied.bytes += part.response.bytes;
                 }
                 Err(failure) if failure.is_refused() && bins.len() > 1 => {
                     refused.push(format!("{repository}: {}", failure.message()));
@@ -129,10 +127,16 @@ fn selections(digests: &[&str], skips_prompt: bool) -> Vec<String> {
 /// Fetches all pages of the recycle bin, and keeps the images that `pattern` selects. `verb` is the
 /// subcommand.
 async fn list(client: &Client, pattern: &Pattern, verb: &str) -> Result<WithUsers<Bin>, Failure> {
-    let path = "/api/v1/bin";
-    let mut contents: WithUsers<Bin> = client.get(path).await?;
-    while let Some(last) = contents.response.last.take() {
-        let page: WithUsers<Bin> = client.get(&format!("{path}?last={last}")).await?;
+    let page_after = |last| {
+        let query = BinQuery {
+            last,
+            ..Default::default()
+        };
+        client.send(ListRecycleBin { query })
+    };
+    let mut contents = page_after(None).await?;
+    while contents.response.last.is_some() {
+        let page = page_after(contents.response.last).await?;
         contents.response.manifests.extend(page.response.manifests);
         contents.response.last = page.response.last;
         contents.in_use.extend(page.in_use);
@@ -166,10 +170,11 @@ async fn explain_no_match(
             "no repository in {pattern} that you may pull from has images in the recycle bin"
         ),
         Pattern::Only(name) => {
-            let found = client
-                .find::<IgnoredAny>(&format!("/api/v1/repositories/{name}"))
-                .await;
-            let is_unknown = matches!(found, Ok(None));
+            let request = GetRepository {
+                name: name.to_string(),
+                query: TagQuery::default(),
+            };
+            let is_unknown = matches!(client.find(request).await, Ok(None));
             let prefix = format!("{name}/");
             let hint =
                 format!("to cover the prefix, run `roadstead recycle-bin {verb} '{name}/*'`");

@@ -9,11 +9,10 @@ use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use reqwest::Method;
-
+use crate::api::endpoints::{ExpireUntagged, GetPolicy, PlanRetention, RunRetention};
 use crate::api::types::{
-    Expire, ExpireImages, ExpireTag, Expired, PolicyAt, RetentionOf, RetentionPlan, RetentionTag,
-    UntaggedImage,
+    Expire, ExpireImages, ExpireTag, Expired, PolicyPreviewQuery, RetentionOf, RetentionPlan,
+    RetentionTag, UntaggedImage,
 };
 use crate::cli::output::Format;
 use crate::cli::{input, output};
@@ -64,14 +63,14 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
     let client = client.with_timeout(REQUEST_TIMEOUT);
     match command {
         Command::Plan { prefix, going } => {
-            let mut response = plan(&client, &prefix).await?;
+            let mut response = client.send(PlanRetention { prefix }).await?;
             if going {
                 retain_expiring(&mut response);
             }
             format.show(&response, render)
         }
         Command::Run { prefix, yes } => {
-            let mut response = plan(&client, &prefix).await?;
+            let mut response = client.send(PlanRetention { prefix }).await?;
             retain_expiring(&mut response);
             // This run is the confirmation that the plan would ask for.
             response.is_much = false;
@@ -107,10 +106,6 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
     }
 }
 
-async fn plan(client: &Client, prefix: &str) -> Result<RetentionPlan, Failure> {
-    client.get(&format!("/api/v1/retention/{prefix}")).await
-}
-
 /// Returns the plan's repositories in which deletions are permanent.
 async fn repositories_without_recycle_bin(
     client: &Client,
@@ -121,8 +116,9 @@ async fn repositories_without_recycle_bin(
     for repository in
         BTreeSet::from_iter(with_tags.chain(plan.untagged.iter().map(|it| &it.repository)))
     {
-        let path = format!("/api/v1/policies/{repository}");
-        let policy: PolicyAt = client.get(&path).await?;
+        let prefix = repository.clone();
+        let query = PolicyPreviewQuery::default();
+        let policy = client.send(GetPolicy { prefix, query }).await?;
         let bin = policy.effective.get("bin");
         if bin.is_some_and(|bin| bin.value == "none") {
             permanent.push(repository.clone());
@@ -156,8 +152,8 @@ async fn apply_plan(client: &Client, plan: &RetentionPlan) -> Result<Vec<Expired
                 keep: repository.keep.clone(),
                 tags: batch.iter().map(tag).collect(),
             };
-            let path = format!("/api/v1/retention/{}", repository.repository);
-            let expired: Result<Expired, Failure> = client.send(Method::POST, &path, &body).await;
+            let prefix = repository.repository.clone();
+            let expired = client.send(RunRetention { prefix, body }).await;
             let expired = expired.inspect_err(|_| progress.finish())?;
             deleted += expired.tags.len();
             progress.update(&format!("deleted {deleted} of {total} tags"));
@@ -180,8 +176,8 @@ async fn delete_untagged(
         let body = ExpireImages {
             digests: batch.iter().map(|it| it.digest.clone()).collect(),
         };
-        let path = format!("/api/v1/untagged/{}", batch[0].repository);
-        results.push(client.send(Method::POST, &path, &body).await?);
+        let name = batch[0].repository.clone();
+        results.push(client.send(ExpireUntagged { name, body }).await?);
     }
     Ok(results)
 }

@@ -1,5 +1,6 @@
 //! `roadstead usage`: shows storage and quota usage by repository prefix.
 
+use crate::api::endpoints::{ListUsage, UsageQuery};
 use crate::api::types::{PrefixUsage, Usage};
 use crate::cli::output;
 use crate::cli::output::Format;
@@ -17,12 +18,16 @@ pub struct Args {
 }
 
 pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failure> {
-    let path = "/api/v1/usage";
-    let mut usage: Usage = client.get(path).await?;
-    while let Some(last) = usage.last.take() {
-        // `*`, the prefix for all repositories, is the only one that needs URL encoding.
-        let last = last.replace('*', "%2A");
-        let page: Usage = client.get(&format!("{path}?last={last}")).await?;
+    let page_after = |last| {
+        let query = UsageQuery {
+            last,
+            ..Default::default()
+        };
+        client.send(ListUsage { query })
+    };
+    let mut usage = page_after(None).await?;
+    while usage.last.is_some() {
+        let page = page_after(usage.last).await?;
         usage.prefixes.extend(page.prefixes);
         usage.untagged.extend(page.untagged);
         usage.last = page.last;

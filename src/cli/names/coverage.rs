@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::api::endpoints::{LookUpName, NameQuery};
 use crate::api::types::NameLookup;
 use crate::cli::names::shape::Shape;
 use crate::cli::output::quoted;
@@ -24,13 +25,11 @@ impl Coverage {
     /// Returns `None` if `text` is not a name.
     pub async fn of(client: &Client, shape: Shape, text: &str) -> Option<Coverage> {
         let name = shape.parse(text)?;
-        let query = String::from_iter(form_urlencoded::byte_serialize(
-            name.repositories().as_bytes(),
-        ));
+        let query = NameQuery {
+            name: Some(name.repositories()),
+        };
         let client = client.clone().with_timeout(LOOKUP_TIMEOUT);
-        let mut found = client
-            .get::<NameLookup>(&format!("/api/v1/names?name={query}"))
-            .await;
+        let mut found = client.send(LookUpName { query }).await;
         // The client may know an address that the server does not, such as that of a region that is down.
         if let Ok(found) = &mut found {
             found.has_own_host |=

@@ -9,9 +9,8 @@
 use std::io::IsTerminal;
 use std::time::Duration;
 
-use reqwest::Method;
-
-use crate::api::types::{Region, RegionScrub, ScrubReport, Status};
+use crate::api::endpoints::{GetScrubReport, GetStatus, ScrubQuery, ScrubReportQuery, StartScrub};
+use crate::api::types::{Region, RegionScrub, ScrubReport};
 use crate::cli::output::Format;
 use crate::cli::passes::{Pass, Stage, ensure_all_responded};
 use crate::cli::scrub::table::render;
@@ -21,8 +20,6 @@ use crate::client::{Client, Failure};
 use crate::model::topology::RegionName;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
-const REPORT_PATH: &str = "/api/v1/scrub";
-pub const RUN_PATH: &str = "/api/v1/scrub/run";
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -68,24 +65,29 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
     match command {
         Command::Run(args) => scrub(args, &client, format).await,
         Command::Report(args) => {
-            let path = with_query(REPORT_PATH, args.region.as_ref(), None);
-            let report: ScrubReport = client.get(&path).await?;
+            let report = client.send(report_request(args.region.as_ref())).await?;
             format.show(&report, render)?;
             check_responses(&report)
         }
     }
 }
 
-/// Appends the optional region filter and rate limit to `path` as query parameters.
-pub fn with_query(path: &str, region: Option<&RegionName>, mib_per_second: Option<u64>) -> String {
-    let region = region.map(|region| format!("region={region}"));
-    let rate = mib_per_second.map(|mib| format!("mib_per_second={mib}"));
-    let query: Vec<String> = region.into_iter().chain(rate).collect();
-    if query.is_empty() {
-        path.to_owned()
-    } else {
-        format!("{path}?{}", query.join("&"))
-    }
+fn report_request(region: Option<&RegionName>) -> GetScrubReport {
+    let region = region.map(RegionName::to_string);
+    let query = ScrubReportQuery {
+        region,
+        ..Default::default()
+    };
+    GetScrubReport { query }
+}
+
+pub fn start_request(region: Option<&RegionName>, mib_per_second: Option<u64>) -> StartScrub {
+    let region = region.map(RegionName::to_string);
+    let query = ScrubQuery {
+        region,
+        mib_per_second,
+    };
+    StartScrub { query }
 }
 
 /// The number of bytes that a scrub reads from object storage per request.
@@ -113,7 +115,7 @@ fn cost_notice(region: &Region) -> Option<String> {
 /// Prints the object storage reads that the scrub needs, if any, and asks for confirmation on a
 /// terminal.
 async fn confirm_cost(args: &Run, client: &Client) -> Result<(), Failure> {
-    let status: Status = client.get("/api/v1/status").await?;
+    let status = client.send(GetStatus {}).await?.status;
     let is_selected = |region: &&Region| {
         let selected = args.region.as_ref();
         selected.is_none_or(|selected| selected.as_str() == region.name)
@@ -144,11 +146,13 @@ async fn confirm_cost(args: &Run, client: &Client) -> Result<(), Failure> {
 
 async fn scrub(args: Run, client: &Client, format: Format) -> Result<(), Failure> {
     confirm_cost(&args, client).await?;
-    let start_path = with_query(RUN_PATH, args.region.as_ref(), args.mib_per_second);
-    let initial: ScrubReport = client.call(Method::POST, &start_path).await?;
-    let path = with_query(REPORT_PATH, args.region.as_ref(), None);
+    let region = args.region.as_ref();
+    let initial = client
+        .send(start_request(region, args.mib_per_second))
+        .await?;
     warn_of_stopped_loops(client).await;
-    let regions = passes::wait(client, &path, initial.regions, args.timeout).await?;
+    let poll = async |deadline| Ok(client.poll(report_request(region), deadline).await?.regions);
+    let regions = passes::wait(initial.regions, args.timeout, poll).await?;
     let report = ScrubReport { regions };
     format.show(&report, render)?;
     check_result(&report)

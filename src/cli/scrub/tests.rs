@@ -8,10 +8,12 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::api::endpoints::StartScrub;
 use crate::api::types::{LostBlob, RegionScrub, ScrubPass, ScrubReport};
 use crate::cli::passes::{Pass, PassTracker};
-use crate::cli::scrub::command::{RUN_PATH, check_result, with_query};
+use crate::cli::scrub::command::{check_result, start_request};
 use crate::cli::scrub::table::render;
+use crate::model::endpoint::Endpoint;
 
 const RESPONSE_TIMEOUT: Duration = RegionScrub::RESPONSE_TIMEOUT;
 
@@ -90,9 +92,12 @@ fn waits_for_restart_but_reports_unresponsive_region() {
 #[test]
 fn query_includes_region_and_rate() {
     let region = "r1".parse().unwrap();
-    assert_eq!(with_query(RUN_PATH, None, None), RUN_PATH);
-    let both = with_query(RUN_PATH, Some(&region), Some(0));
-    assert_eq!(both, "/api/v1/scrub/run?region=r1&mib_per_second=0");
+    assert_eq!(start_request(None, None).target(), StartScrub::PATH);
+    let both = start_request(Some(&region), Some(0)).target();
+    assert_eq!(
+        both,
+        format!("{}?mib_per_second=0&region=r1", StartScrub::PATH)
+    );
 }
 
 #[test]

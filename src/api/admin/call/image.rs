@@ -22,7 +22,7 @@ use crate::state::View;
 use crate::util::budget::Budget;
 use crate::util::clock::milliseconds;
 
-const HINT: &str =
+pub const IMAGE_HINT: &str =
     "list tags with `roadstead image list`, or repositories with `roadstead repo list`";
 /// How long a lookup waits for the leader to confirm a local miss.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
@@ -32,7 +32,7 @@ pub const MAX_IMAGE_PARTS: usize = 100_000;
 pub const MAX_CONFIG_BYTES: u64 = 1 << 20;
 
 pub fn invalid_image(message: impl ToString) -> ApiError {
-    ApiError::invalid(message, HINT)
+    ApiError::invalid(message, IMAGE_HINT)
 }
 
 /// Parses `REPOSITORY`, `REPOSITORY:TAG` or `REPOSITORY@DIGEST`.
@@ -54,7 +54,7 @@ pub fn too_large(name: &ImageName) -> ApiError {
 
 fn not_found(subject: impl std::fmt::Display) -> ApiError {
     let message = format!("{subject} does not exist, or you do not have permission to pull it");
-    ApiError::unknown(message, HINT)
+    ApiError::unknown(message, IMAGE_HINT)
 }
 
 /// Returns the caller's rights on `repository`. Without the pull permission, audits the denial of

@@ -5,10 +5,8 @@ use std::str::FromStr;
 
 use axum::extract::Query;
 use axum::extract::rejection::QueryRejection;
-use serde::Deserialize;
 
 use crate::api::admin::call::error::ApiError;
-use crate::api::admin::call::image::invalid_image;
 
 /// Query parameters whose rejection the handler converts to an API error.
 pub type QueryParams<T> = Result<Query<T>, QueryRejection>;
@@ -27,25 +25,7 @@ where
     parsed.map_err(|error| ApiError::invalid(error, hint))
 }
 
-/// The pagination parameters of list routes.
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-pub struct Page {
-    /// The cursor: the last item of the previous page.
-    pub last: Option<String>,
-    /// A name filter, which only the repository list uses.
-    pub search: Option<String>,
-    limit: Option<usize>,
-}
-
-impl Page {
-    pub fn parse(query: QueryParams<Page>) -> Result<Page, ApiError> {
-        let parsed = query.map(|Query(page)| page);
-        parsed.map_err(|error| invalid_image(error.body_text()))
-    }
-
-    /// Returns the requested page size, clamped to `1..=max`. The default is `max`.
-    pub fn limit(&self, max: usize) -> usize {
-        self.limit.unwrap_or(max).clamp(1, max)
-    }
+/// Returns the requested page size, clamped to `1..=max`. The default is `max`.
+pub fn page_size(limit: Option<usize>, max: usize) -> usize {
+    limit.unwrap_or(max).clamp(1, max)
 }

@@ -10,11 +10,12 @@ use axum::extract::State;
 use tokio::time::Instant;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, PathParam, Route, invalid_image, node_statuses,
+    Api, ApiError, ApiResult, Body, Caller, PathParam, Route, invalid_image, node_statuses, route,
 };
 use crate::api::admin::configuration::{Edit, respond};
 use crate::api::admin::effects::blocks::{PREVIEW_TIMEOUT, preview};
 use crate::api::admin::images::argument;
+use crate::api::endpoints::{BlockImage, ListBlocks, PreviewBlock, UnblockImage};
 use crate::api::types::{
     Block, BlockChange, BlockPreview, BlockSpec, Blocks, NewBlock, WithEffects,
 };
@@ -23,46 +24,17 @@ use crate::model::topology::Role;
 use crate::state::View;
 use crate::util::budget::Budget;
 
-const BLOCK_PATH: &str = "/api/v1/blocks/{*image}";
-const IMAGE_PARAM: &str =
-    "`DIGEST`, an image ID, `REPOSITORY@DIGEST`, or `REPOSITORY:TAG` for the tag's digest";
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
 /// Lets the CLI move on from an isolated region.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 pub fn routes() -> Vec<Route> {
-    let of_image = |route: Route| {
-        route
-            .path_param("image", IMAGE_PARAM, "team/app:v1")
-            .errors(&[404, 409, 503])
-    };
     vec![
-        Route::get("/api/v1/blocks", list, Access::GlobalAdmin("image-blocks"))
-            .summary("List blocked digests")
-            .response::<Blocks>(),
-        of_image(Route::get(
-            BLOCK_PATH,
-            show,
-            Access::GlobalAdmin("image-block"),
-        ))
-        .summary("List the images and clusters that a block affects")
-        .response::<BlockPreview>(),
-        of_image(Route::put(
-            BLOCK_PATH,
-            block,
-            Access::GlobalAdmin("image-block"),
-        ))
-        .summary("Block an image and its platforms in every repository")
-        .response::<BlockChange>()
-        .body::<NewBlock>(),
-        of_image(Route::delete(
-            BLOCK_PATH,
-            unblock,
-            Access::GlobalAdmin("image-unblock"),
-        ))
-        .summary("Lift a block")
-        .response::<WithEffects<BlockChange>>(),
+        route::<ListBlocks, _>(list),
+        route::<PreviewBlock, _>(show),
+        route::<BlockImage, _>(block),
+        route::<UnblockImage, _>(unblock),
     ]
 }
 

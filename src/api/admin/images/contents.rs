@@ -8,10 +8,11 @@ use futures_util::StreamExt;
 use serde_json::Value;
 
 use crate::api::admin::call::{
-    Access, Api, ApiResult, Caller, IMAGE_PARAM, MAX_CONFIG_BYTES, PathParam, Route,
-    allowed_actions, find_confirmed, resolve_image_path,
+    Api, ApiResult, Caller, MAX_CONFIG_BYTES, PathParam, Route, allowed_actions, find_confirmed,
+    resolve_image_path, route,
 };
 use crate::api::admin::images::badges::badges_of;
+use crate::api::endpoints::GetContents;
 use crate::api::types::{Contents, Referrer};
 use crate::model::oci::{Digest, ImageName, Reference};
 use crate::registry::{Action, Registry};
@@ -19,16 +20,7 @@ use crate::state::{View, query};
 use crate::util::budget::Budget;
 
 pub fn routes() -> Vec<Route> {
-    vec![
-        Route::get(
-            "/api/v1/contents/{*image}",
-            show,
-            Access::Pull("image-contents"),
-        )
-        .summary("Get an image's manifest, config and referrers")
-        .response::<Contents>()
-        .path_param("image", IMAGE_PARAM, "team/app:v1"),
-    ]
+    vec![route::<GetContents, _>(show)]
 }
 
 /// Allows for fetching the config blob from another region.

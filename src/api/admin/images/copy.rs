@@ -8,9 +8,10 @@ use axum::extract::State;
 use axum::http::StatusCode;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, Route, internal_error, invalid_image,
-    parse_image_or_repository, require_pull, unavailable,
+    Api, ApiError, ApiResult, Body, Caller, Route, internal_error, invalid_image,
+    parse_image_or_repository, require_pull, route, unavailable,
 };
+use crate::api::endpoints::CreateCopy;
 use crate::api::types::{CopiedImage, CopyImage, STILL_FETCHING};
 use crate::audit::Outcome;
 use crate::jobs::retention::plan::due_tags;
@@ -23,19 +24,8 @@ const ACTION: &str = "image-copy";
 /// makes no progress can report its reason, and stays below the timeouts of load balancers.
 const COPY_TIMEOUT: Duration = Duration::from_secs(30);
 
-const COPY_IMAGE: Access = Access::Custom(
-    "Requires the pull permission on both repositories, and the permissions of the equivalent push \
-     to the destination: create for a tag that does not exist, and overwrite to move a tag.",
-);
-
 pub fn routes() -> Vec<Route> {
-    vec![
-        Route::post("/api/v1/copy", copy, COPY_IMAGE)
-            .summary("Copy an image with its platforms, signatures and SBOMs")
-            .response::<CopiedImage>()
-            .body::<CopyImage>()
-            .errors(&[404, 409]),
-    ]
+    vec![route::<CreateCopy, _>(copy)]
 }
 
 /// Returns the destination repository, and the tag to set there.

@@ -7,12 +7,14 @@ use std::io;
 
 use axum::Json;
 use axum::extract::State;
+use axum::http::StatusCode;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, Route, authorize, find_confirmed,
-    parse_image_or_repository,
+    Api, ApiError, ApiResult, Body, Caller, Route, authorize, find_confirmed,
+    parse_image_or_repository, route,
 };
-use crate::api::types::{DeleteReport, DeleteRequest, ImageUsers, NOTHING_DELETED, WithUsers};
+use crate::api::endpoints::DeleteImages;
+use crate::api::types::{DELETION_REFUSED, DeleteReport, DeleteRequest, ImageUsers, WithUsers};
 use crate::audit::Outcome;
 use crate::model::access::Effect;
 use crate::model::oci::{Algorithm, Digest, Reference, Tag};
@@ -23,17 +25,7 @@ use crate::util::budget::Budget;
 const MAX_REMAINING_TAGS: usize = 20;
 
 pub fn routes() -> Vec<Route> {
-    vec![
-        Route::post(
-            "/api/v1/deletions",
-            delete,
-            Access::Custom("Requires the delete permission on the repository."),
-        )
-        .summary("Delete a tag, image or repository, or preview the deletion")
-        .response::<WithUsers<DeleteReport>>()
-        .body::<DeleteRequest>()
-        .errors(&[404, 409]),
-    ]
+    vec![route::<DeleteImages, _>(delete)]
 }
 
 async fn delete(
@@ -71,7 +63,12 @@ async fn delete(
         .await?;
     let plan = planned.map_err(|protection| {
         caller.audit(event(Outcome::Failed).with_detail(&protection));
-        ApiError::conflict(protection, NOTHING_DELETED)
+        ApiError::new(
+            StatusCode::CONFLICT,
+            DELETION_REFUSED,
+            protection,
+            "nothing was deleted",
+        )
     })?;
     let previewed = plan.clone();
     let described = api.walk(move |view| {

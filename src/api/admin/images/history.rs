@@ -7,9 +7,10 @@ use axum::Json;
 use axum::extract::{Path, State};
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, PathParam, Route, authorize, find_confirmed,
-    invalid_image, parse_image_or_repository,
+    Api, ApiError, ApiResult, Body, Caller, PathParam, Route, authorize, find_confirmed,
+    invalid_image, parse_image_or_repository, route,
 };
+use crate::api::endpoints::{GetTagHistory, RestoreImages};
 use crate::api::types::{Restore, Restored, TagHistory, TagMove, WithEffects};
 use crate::jobs::retention::plan;
 use crate::model::access::{Action, Effect};
@@ -19,31 +20,10 @@ use crate::state::View;
 use crate::state::query::{RestorePlan, RestoreScope};
 use crate::util::budget::Budget;
 
-const RESTORE_IMAGE: Access = Access::Custom(
-    "Requires the pull permission on the repository, and the permissions of the equivalent push: \
-     create for a tag that does not exist, and overwrite to move a tag. An undelete, or a rollback \
-     to an image in the recycle bin, also requires delete.",
-);
-
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get(
-            "/api/v1/history/{*image}",
-            show,
-            Access::Pull("tag-history"),
-        )
-        .summary("Get a tag's history, with the time, account and region of each change")
-        .response::<TagHistory>()
-        .path_param(
-            "image",
-            "`REPOSITORY:TAG`, with slashes unescaped",
-            "team/app:v1",
-        ),
-        Route::post("/api/v1/restore", restore, RESTORE_IMAGE)
-            .summary("Restore a deleted tag, image or repository, or roll back a tag")
-            .response::<WithEffects<Restored>>()
-            .body::<Restore>()
-            .errors(&[404, 409]),
+        route::<GetTagHistory, _>(show),
+        route::<RestoreImages, _>(restore),
     ]
 }
 

@@ -4,10 +4,10 @@ use axum::Json;
 use axum::extract::State;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, IMAGE_PARAM, PathParam, Route,
-    resolve_image_path,
+    Api, ApiError, ApiResult, Body, Caller, PathParam, Route, resolve_image_path, route,
 };
 use crate::api::admin::images::complete::ensure_complete;
+use crate::api::endpoints::{ListHolds, PutHold, ReleaseHold};
 use crate::api::types::{Hold, Holds, NewHold};
 use crate::audit::Outcome;
 use crate::model::access::Pattern;
@@ -15,24 +15,11 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::util::budget::Budget;
 
-const HOLD_PATH: &str = "/api/v1/holds/{*image}";
-
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get("/api/v1/holds", list, Access::Authenticated)
-            .summary("List legal holds")
-            .response::<Holds>(),
-        Route::put(HOLD_PATH, set, Access::RepositoryAdmin("hold"))
-            .summary("Place a legal hold that protects an image from deletion until a date")
-            .response::<Hold>()
-            .path_param("image", IMAGE_PARAM, "team/app:v1")
-            .body::<NewHold>()
-            .errors(&[404, 409]),
-        Route::delete(HOLD_PATH, release, Access::GlobalAdmin("hold-end"))
-            .summary("Release a legal hold early")
-            .response::<Hold>()
-            .path_param("image", IMAGE_PARAM, "team/app:v1")
-            .errors(&[404]),
+        route::<ListHolds, _>(list),
+        route::<PutHold, _>(set),
+        route::<ReleaseHold, _>(release),
     ]
 }
 

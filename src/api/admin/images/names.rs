@@ -8,12 +8,12 @@ use std::io;
 use axum::Json;
 use axum::extract::State;
 use axum::http::request::Parts;
-use serde::Deserialize;
 
 use crate::api::admin::call::{
-    Access, Api, ApiResult, Caller, QueryParams, Route, invalid_image, parse_query,
-    registry_addresses,
+    Api, ApiResult, Caller, QueryParams, Route, invalid_image, parse_query, registry_addresses,
+    route,
 };
+use crate::api::endpoints::{LookUpName, NameQuery};
 use crate::api::types::NameLookup;
 use crate::model::access::{Pattern, Principal, Rights};
 use crate::model::oci::RepositoryName;
@@ -28,28 +28,14 @@ const MAX_CANDIDATES: usize = 10_000;
 const MAX_EDITS: usize = 2;
 
 pub fn routes() -> Vec<Route> {
-    vec![
-        Route::get("/api/v1/names", look_up, Access::Authenticated)
-            .summary("Count the repositories that a name covers, or suggest a correction")
-            .response::<NameLookup>()
-            .query_param(
-                "name",
-                "A repository or `PREFIX/*`, with or without a host. Default: `*`",
-            ),
-    ]
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Query {
-    name: Option<String>,
+    vec![route::<LookUpName, _>(look_up)]
 }
 
 async fn look_up(
     State(api): State<Api>,
     caller: Caller,
     request: Parts,
-    query: QueryParams<Query>,
+    query: QueryParams<NameQuery>,
 ) -> ApiResult<NameLookup> {
     let text = parse_query(query, "the only parameter is `name`")?.name;
     let name: TypedName = text

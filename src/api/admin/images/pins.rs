@@ -12,10 +12,11 @@ use axum::Json;
 use axum::extract::State;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, MAX_IMAGE_PARTS, Route, authorize,
-    invalid_image, node_statuses, resolve, too_large, unavailable,
+    Api, ApiError, ApiResult, Body, Caller, MAX_IMAGE_PARTS, Route, authorize, invalid_image,
+    node_statuses, resolve, route, too_large, unavailable,
 };
 use crate::api::admin::images::complete::ensure_complete;
+use crate::api::endpoints::PinImage;
 use crate::api::types::{Pin, Pinned, PinnedRegion};
 use crate::audit::Outcome;
 use crate::model::access::Effect;
@@ -25,17 +26,7 @@ use crate::model::topology::{NodeId, RegionName};
 use crate::state::query::NodeInfo;
 
 pub fn routes() -> Vec<Route> {
-    vec![
-        Route::post(
-            "/api/v1/pins",
-            pin,
-            Access::Custom("Requires the push permission on the repository."),
-        )
-        .summary("Pin an image to regions by creating replicas that are never evicted")
-        .response::<Pinned>()
-        .body::<Pin>()
-        .errors(&[404, 409, 422]),
-    ]
+    vec![route::<PinImage, _>(pin)]
 }
 
 const HINT: &str = "nothing was replicated; check the regions with `roadstead status`";

@@ -8,12 +8,12 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use futures_util::future::join_all;
-use serde::Deserialize;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Caller, PathParam, QueryParams, Route, parse_query,
+    Api, ApiError, ApiResult, Caller, PathParam, QueryParams, Route, parse_query, route,
 };
 use crate::api::admin::images::argument::{self, Argument};
+use crate::api::endpoints::{ListPulls, PullsQuery};
 use crate::api::types::{PullRow, Pulls, RefusedRow};
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::pulls::{DAY_MS, NodePulls, PullQuery, Puller, Tally};
@@ -26,30 +26,7 @@ const MAX_INDEXES: usize = 20;
 const HINT: &str = "see `roadstead image pulls --help`";
 
 pub fn routes() -> Vec<Route> {
-    let access = Access::Custom(
-        "Requires the admin permission on the repository, or `*:admin` for a digest alone.",
-    );
-    vec![
-        Route::get("/api/v1/pulls/{*image}", list, access)
-            .summary("List who pulled an image")
-            .response::<Pulls>()
-            .path_param(
-                "image",
-                "`REPOSITORY`, `REPOSITORY:TAG`, `REPOSITORY@DIGEST` or `DIGEST`",
-                "team/app:v1",
-            )
-            .query_param("since", "Length of the period; default `30d`")
-            .query_param("totals", "`true` to add up all days and accounts")
-            .errors(&[404, 503]),
-    ]
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Options {
-    since: Option<String>,
-    #[serde(default)]
-    totals: bool,
+    vec![route::<ListPulls, _>(list)]
 }
 
 async fn query_node(api: &Api, node: NodeId, query: &PullQuery) -> anyhow::Result<NodePulls> {
@@ -58,7 +35,7 @@ async fn query_node(api: &Api, node: NodeId, query: &PullQuery) -> anyhow::Resul
             tokio::time::timeout(NODE_TIMEOUT, registry.pull_records().query(query.clone()))
                 .await??
         }
-        None => api.peers.call_json(node, query, NODE_TIMEOUT).await?,
+        None => api.peers.pull_records(node, query, NODE_TIMEOUT).await?,
     })
 }
 
@@ -66,7 +43,7 @@ async fn list(
     State(api): State<Api>,
     caller: Caller,
     path: PathParam,
-    options: QueryParams<Options>,
+    options: QueryParams<PullsQuery>,
 ) -> ApiResult<Pulls> {
     caller.require_current_permissions()?;
     let Argument {
@@ -86,7 +63,7 @@ async fn list(
         repository: repository.as_ref().map(ToString::to_string),
         digests: parts.iter().flatten().map(Digest::to_string).collect(),
         since_ms: caller.now_ms().saturating_sub(period.as_secs() * 1000),
-        totals: options.totals,
+        totals: options.totals.unwrap_or_default(),
     };
     let mut pulls = collect(&api, &query, digest.as_ref().map(Digest::to_string)).await?;
     let is_stored = |digest| match &repository {

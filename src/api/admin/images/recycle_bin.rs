@@ -8,12 +8,12 @@ use std::io;
 
 use axum::Json;
 use axum::extract::{Path, State};
-use serde::Deserialize;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Caller, PathParam, QueryParams, Route, allowed_actions,
-    invalid_image, parse_optional, parse_query,
+    Api, ApiError, ApiResult, Caller, PathParam, QueryParams, Route, allowed_actions,
+    invalid_image, page_size, parse_optional, parse_query, route,
 };
+use crate::api::endpoints::{BinQuery, ListRecycleBin, PurgeRecycleBin};
 use crate::api::types::{Bin, BinnedManifest, Emptied, ImageUsers, WithUsers};
 use crate::audit::Outcome;
 use crate::jobs::retention::days;
@@ -25,36 +25,12 @@ use crate::state::query::Binned;
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get("/api/v1/bin", list, Access::Authenticated)
-            .summary("List the images in the recycle bin")
-            .response::<WithUsers<Bin>>()
-            .query_param("repository", "Return only this repository's manifests")
-            .query_param("last", "The `last` value of the previous page")
-            .query_param("limit", "Maximum number of manifests per page (up to 1000)"),
-        Route::delete("/api/v1/bin/{*name}", purge, Access::Delete("bin-empty"))
-            .summary("Permanently delete a repository's images from the recycle bin")
-            .response::<WithUsers<Emptied>>()
-            .path_param(
-                "name",
-                "Repository name; append `@DIGEST,DIGEST` to purge only those manifests",
-                "team/app",
-            )
-            .errors(&[409]),
+        route::<ListRecycleBin, _>(list),
+        route::<PurgeRecycleBin, _>(purge),
     ]
 }
 
 const MAX_PAGE_SIZE: usize = 1000;
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct BinQuery {
-    repository: Option<String>,
-    last: Option<String>,
-    limit: Option<usize>,
-    /// Accepted and ignored, as in earlier releases.
-    #[serde(rename = "search")]
-    _search: Option<String>,
-}
 
 /// Parses a `REPOSITORY@DIGEST` pagination cursor.
 fn parse_cursor(text: &str) -> Result<Binned, ApiError> {
@@ -82,7 +58,7 @@ async fn list(
     let hint = "the parameters are `repository`, `last` and `limit`";
     let page = parse_query(query, hint)?;
     let only: Option<RepositoryName> = parse_optional(page.repository, hint)?;
-    let limit = page.limit.unwrap_or(MAX_PAGE_SIZE).clamp(1, MAX_PAGE_SIZE);
+    let limit = page_size(page.limit, MAX_PAGE_SIZE);
     let mut after = page.last.as_deref().map(parse_cursor).transpose()?;
     let (principal, wall_ms) = (caller.principal.clone(), caller.now_ms());
     let day_ms = api.metadata.tuning().day_ms;

@@ -3,18 +3,16 @@
 use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
-use serde::Deserialize;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Caller, Page, PathParam, QueryParams, REPOSITORY_PARAM,
-    Route, allowed_actions, find_confirmed, invalid_image, parse_query,
+    Api, ApiError, ApiResult, Caller, IMAGE_HINT, PathParam, QueryParams, Route, allowed_actions,
+    find_confirmed, invalid_image, page_size, parse_query, route,
 };
 use crate::api::admin::images::badges::badges_of;
 use crate::api::admin::images::tag_page::{TagPage, with_platforms};
 use crate::api::admin::images::tag_selection::{MAX_TAGS_READ, TagFilter};
-use crate::api::types::{
-    Repositories, RepositoryRow, RepositoryShown, RepositorySummary, TagOrder,
-};
+use crate::api::endpoints::{GetRepository, ListRepositories, RepositoriesQuery, TagQuery};
+use crate::api::types::{Repositories, RepositoryRow, RepositoryShown, RepositorySummary};
 use crate::model::oci::{Digest, RepositoryName, Tag};
 use crate::model::proto::state::v1 as pb;
 use crate::state::View;
@@ -22,32 +20,8 @@ use crate::util::clock::milliseconds;
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get("/api/v1/repositories", list, Access::Authenticated)
-            .summary("List repositories")
-            .response::<Repositories>()
-            .query_param("search", "Return only names that contain this text")
-            .query_param("last", "The `last` value of the previous page")
-            .query_param(
-                "limit",
-                "Maximum number of repositories per page (up to 1000)",
-            ),
-        Route::get(
-            "/api/v1/repositories/{*name}",
-            show,
-            Access::Pull("repo-show"),
-        )
-        .summary("Get a repository and its tags")
-        .response::<RepositoryShown>()
-        .path_param("name", REPOSITORY_PARAM, "team/app")
-        .query_param(
-            "search",
-            "Return only tags that contain this text, in any case",
-        )
-        .query_param("sort", "`name` (default), `newest` or `oldest`")
-        .query_param("badges", "`true` to include each tag's badges")
-        .query_param("last", "The `last` value of the previous page")
-        .query_param("limit", "Maximum number of tags per page (up to 100)")
-        .errors(&[422]),
+        route::<ListRepositories, _>(list),
+        route::<GetRepository, _>(show),
     ]
 }
 
@@ -91,10 +65,10 @@ fn row(
 async fn list(
     State(api): State<Api>,
     caller: Caller,
-    query: QueryParams<Page>,
+    query: QueryParams<RepositoriesQuery>,
 ) -> ApiResult<Repositories> {
-    let page = Page::parse(query)?;
-    let limit = page.limit(MAX_PAGE_SIZE);
+    let page = parse_query(query, IMAGE_HINT)?;
+    let limit = page_size(page.limit, MAX_PAGE_SIZE);
     let read = api.metadata.read(|_| Ok(())).await?;
     let (principal, now_ms) = (caller.principal.clone(), caller.now_ms());
     let search = page.search.unwrap_or_default().to_lowercase();
@@ -144,19 +118,6 @@ fn summary(name: &RepositoryName, record: pb::RepositoryRecord) -> RepositorySum
     }
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct TagQuery {
-    #[serde(default)]
-    search: String,
-    #[serde(default)]
-    sort: TagOrder,
-    #[serde(default)]
-    badges: bool,
-    last: Option<String>,
-    limit: Option<usize>,
-}
-
 fn too_many_to_sort(name: &RepositoryName) -> ApiError {
     let message = format!("{name} has more than {MAX_TAGS_READ} tags, too many to sort by time");
     let hint = "sort by name instead";
@@ -172,7 +133,9 @@ async fn show(
     let Path(text) = path.map_err(|error| invalid_image(error.body_text()))?;
     let hint = "the parameters are `search`, `sort`, `badges`, `last` and `limit`";
     let query = parse_query(query, hint)?;
-    let Some(filter) = TagFilter::new(&query.search, query.sort, query.last.as_deref()) else {
+    let search = query.search.unwrap_or_default();
+    let order = query.sort.unwrap_or_default();
+    let Some(filter) = TagFilter::new(&search, order, query.last.as_deref()) else {
         let hint = "pass the `last` value of the previous page, with the same `sort`";
         return Err(ApiError::invalid("`last` is not a valid cursor", hint));
     };
@@ -184,8 +147,7 @@ async fn show(
         .rights(&caller.principal, &name, caller.now_ms())?;
     let lookup = |view: &View| view.repository(&name);
     let (record, staleness_ms) = find_confirmed(&api, &subject, lookup).await?;
-    let limit = query.limit.unwrap_or(MAX_TAGS_PER_PAGE);
-    let limit = limit.clamp(1, MAX_TAGS_PER_PAGE);
+    let limit = page_size(query.limit, MAX_TAGS_PER_PAGE);
     let repository = name.clone();
     let walked = api.walk(move |view| {
         let read = |after: Option<&str>, count: usize| view.tag_records(&repository, after, count);
@@ -202,7 +164,7 @@ async fn show(
     });
     let (found, last) = walked.await?.ok_or_else(|| too_many_to_sort(&name))?;
     let mut tags = with_platforms(&api, found).await;
-    if query.badges {
+    if query.badges == Some(true) {
         let mut subjects = Vec::new();
         for row in &tags {
             let digest: Digest = row.digest.parse().map_err(invalid_image)?;

@@ -8,9 +8,9 @@ use axum::extract::State;
 use tokio::time::timeout_at;
 
 use crate::api::admin::call::{
-    Access, Api, ApiResult, Caller, IMAGE_PARAM, MAX_IMAGE_PARTS, PathParam, Route,
-    resolve_image_path, too_large,
+    Api, ApiResult, Caller, MAX_IMAGE_PARTS, PathParam, Route, resolve_image_path, route, too_large,
 };
+use crate::api::endpoints::GetFindings;
 use crate::api::types::{
     Finding, FindingCount, ImageScan, ImageVerdict, ImageVerdicts, PullDecision,
 };
@@ -22,17 +22,7 @@ use crate::state::query::{ScanResult, StoredManifest};
 use crate::util::budget::Budget;
 
 pub fn routes() -> Vec<Route> {
-    vec![
-        Route::get(
-            "/api/v1/findings/{*image}",
-            show,
-            Access::Pull("image-findings"),
-        )
-        .summary("Get an image's scan results and signers")
-        .response::<ImageVerdicts>()
-        .path_param("image", IMAGE_PARAM, "team/app:v1")
-        .errors(&[422]),
-    ]
+    vec![route::<GetFindings, _>(show)]
 }
 
 const TIMED_OUT: &str = "timed out waiting for another region or the upstream";

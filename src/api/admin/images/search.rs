@@ -4,13 +4,13 @@ use std::io;
 
 use axum::Json;
 use axum::extract::State;
-use serde::Deserialize;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Caller, PREFIX_PARAM, QueryParams, Route, parse_optional,
-    parse_query,
+    Api, ApiError, ApiResult, Caller, QueryParams, Route, page_size, parse_optional, parse_query,
+    route,
 };
 use crate::api::admin::images::scan_results::describe_finding;
+use crate::api::endpoints::{ImageSearchQuery, SearchImages};
 use crate::api::types::{
     FoundImage, ImageUsers, ParentIndex, SearchResults, VulnerabilityStatus, WithUsers,
 };
@@ -23,24 +23,7 @@ use crate::state::query::{ManifestLocation, SearchQuery};
 use crate::util::clock::milliseconds;
 
 pub fn routes() -> Vec<Route> {
-    vec![
-        Route::get("/api/v1/search", search, Access::Authenticated)
-            .summary("Find images by name, layer or vulnerability")
-            .response::<WithUsers<SearchResults>>()
-            .query_param(
-                "name",
-                "Text in the repository name or in `REPOSITORY:TAG`, or the start of a manifest digest",
-            )
-            .query_param("layer", "Digest of a layer or config that the image contains")
-            .query_param(
-                "cve",
-                "ID of a vulnerability that the image has or may have; see each image's `status`",
-            )
-            .query_param("prefix", PREFIX_PARAM)
-            .query_param("last", "The `last` value of the previous page")
-            .query_param("limit", "Maximum number of images per page (up to 1000)")
-            .errors(&[503]),
-    ]
+    vec![route::<SearchImages, _>(search)]
 }
 
 const HINT: &str = "see `roadstead image find --help`";
@@ -54,19 +37,8 @@ const MAX_NAME_BYTES: usize = 391;
 /// Longer IDs are not stored in full.
 const MAX_ID_BYTES: usize = 200;
 
-#[derive(Default, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Params {
-    name: Option<String>,
-    layer: Option<String>,
-    cve: Option<String>,
-    prefix: Option<String>,
-    last: Option<String>,
-    limit: Option<usize>,
-}
-
 /// Rejects text that cannot match anything, so that a mistake does not look like an empty result.
-fn parse(params: Params) -> Result<SearchQuery, ApiError> {
+fn parse(params: ImageSearchQuery) -> Result<SearchQuery, ApiError> {
     let is_valid = |text: &Option<String>, max_bytes: usize, punctuation: &[u8]| {
         let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || punctuation.contains(&byte);
         text.as_ref().is_none_or(|text| {
@@ -86,14 +58,13 @@ fn parse(params: Params) -> Result<SearchQuery, ApiError> {
     }
     let prefix = Prefix::from_input(params.prefix.as_deref().unwrap_or("*"));
     let prefix = prefix.map_err(|error| ApiError::invalid(error, HINT))?;
-    let limit = params.limit.unwrap_or(MAX_PAGE_SIZE);
     Ok(SearchQuery {
         repositories: Pattern::from(&prefix),
         name: params.name.map(|name| name.to_ascii_lowercase()),
         layer: parse_optional(params.layer, HINT)?,
         vulnerability: params.cve,
         after: parse_optional(params.last, HINT)?,
-        limit: limit.clamp(1, MAX_PAGE_SIZE),
+        limit: page_size(params.limit, MAX_PAGE_SIZE),
         max_examined: MAX_EXAMINED,
     })
 }
@@ -101,7 +72,7 @@ fn parse(params: Params) -> Result<SearchQuery, ApiError> {
 async fn search(
     State(api): State<Api>,
     caller: Caller,
-    params: QueryParams<Params>,
+    params: QueryParams<ImageSearchQuery>,
 ) -> ApiResult<WithUsers<SearchResults>> {
     caller.require_current_permissions()?;
     let query = parse(parse_query(params, HINT)?)?;
@@ -254,6 +225,6 @@ mod tests {
         }
         assert!(accepts("name", "Team/app:v1.0_x-y") && accepts("prefix", "team/*"));
         assert!(accepts("name", "app@sha256:4f") && !accepts("name", "app@v1"));
-        assert!(accepts("cve", "RHSA-2026:1234") && parse(Params::default()).is_ok());
+        assert!(accepts("cve", "RHSA-2026:1234") && parse(ImageSearchQuery::default()).is_ok());
     }
 }

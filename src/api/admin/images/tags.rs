@@ -6,10 +6,11 @@ use axum::Json;
 use axum::extract::State;
 
 use crate::api::admin::call::{
-    Access, Api, ApiResult, Caller, IMAGE_PARAM, MAX_IMAGE_PARTS, Page, PathParam, QueryParams,
-    Route, invalid_image, resolve_image_path, too_large,
+    Api, ApiResult, Caller, IMAGE_HINT, MAX_IMAGE_PARTS, PathParam, QueryParams, Route,
+    invalid_image, page_size, parse_query, resolve_image_path, route, too_large,
 };
 use crate::api::admin::images::tag_page::{TagPage, with_platforms};
+use crate::api::endpoints::{ImagesQuery, ListImages, LocateImage};
 use crate::api::types::{Extent, Images, Where, WhereRegion, WithUsers};
 use crate::model::access::Rights;
 use crate::model::oci::{ImageName, Reference, RepositoryName};
@@ -19,20 +20,8 @@ use crate::util::clock::milliseconds;
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get("/api/v1/images", list, Access::Authenticated)
-            .summary("List tags and the regions that store each image completely")
-            .response::<Images>()
-            .query_param("last", "Last `REPOSITORY:TAG` of the previous page")
-            .query_param("limit", "Maximum number of tags per page (up to 100)"),
-        Route::get(
-            "/api/v1/images/{*image}",
-            locate,
-            Access::Pull("image-where"),
-        )
-        .summary("Get an image's replication status in each region")
-        .response::<WithUsers<Where>>()
-        .path_param("image", IMAGE_PARAM, "team/app:v1")
-        .errors(&[422]),
+        route::<ListImages, _>(list),
+        route::<LocateImage, _>(locate),
     ]
 }
 
@@ -108,10 +97,10 @@ fn extent(stored: u64, total: u64) -> Extent {
 async fn list(
     State(api): State<Api>,
     caller: Caller,
-    query: QueryParams<Page>,
+    query: QueryParams<ImagesQuery>,
 ) -> ApiResult<Images> {
-    let page = Page::parse(query)?;
-    let limit = page.limit(MAX_PAGE_SIZE);
+    let page = parse_query(query, IMAGE_HINT)?;
+    let limit = page_size(page.limit, MAX_PAGE_SIZE);
     let (mut repository, mut tag) = match &page.last {
         None => (None, None),
         Some(last) => {

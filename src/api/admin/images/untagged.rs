@@ -5,27 +5,17 @@ use axum::Json;
 use axum::extract::{Path, State};
 
 use crate::api::admin::call::{
-    Access, Api, ApiResult, Page, PathParam, QueryParams, REPOSITORY_PARAM, Route, find_confirmed,
-    invalid_image,
+    Api, ApiResult, IMAGE_HINT, PathParam, QueryParams, Route, find_confirmed, invalid_image,
+    page_size, parse_query, route,
 };
+use crate::api::endpoints::{ListUntagged, UntaggedQuery};
 use crate::api::types::{UntaggedManifest, UntaggedManifests};
 use crate::jobs::retention::untagged_period::{Clock, UntaggedPeriod};
 use crate::model::oci::{Digest, RepositoryName};
 use crate::state::View;
 
 pub fn routes() -> Vec<Route> {
-    vec![
-        Route::get(
-            "/api/v1/untagged/{*name}",
-            list,
-            Access::Pull("repo-untagged"),
-        )
-        .summary("List a repository's untagged, unreferenced manifests and when they expire")
-        .response::<UntaggedManifests>()
-        .path_param("name", REPOSITORY_PARAM, "team/app")
-        .query_param("last", "Last digest of the previous page")
-        .query_param("limit", "Maximum number of manifests per page (up to 1000)"),
-    ]
+    vec![route::<ListUntagged, _>(list)]
 }
 
 const MAX_PAGE_SIZE: usize = 1000;
@@ -33,17 +23,17 @@ const MAX_PAGE_SIZE: usize = 1000;
 async fn list(
     State(api): State<Api>,
     path: PathParam,
-    query: QueryParams<Page>,
+    query: QueryParams<UntaggedQuery>,
 ) -> ApiResult<UntaggedManifests> {
     let Path(text) = path.map_err(|error| invalid_image(error.body_text()))?;
-    let page = Page::parse(query)?;
+    let page = parse_query(query, IMAGE_HINT)?;
     let name: RepositoryName = text.parse().map_err(invalid_image)?;
     let after = page.last.as_deref().map(str::parse::<Digest>);
     let after = after.transpose().map_err(invalid_image)?;
     let subject = format!("repository {name}");
     let lookup = |view: &View| Ok(view.has_repository(&name)?.then_some(()));
     let ((), staleness_ms) = find_confirmed(&api, &subject, lookup).await?;
-    let (repository, limit) = (name.clone(), page.limit(MAX_PAGE_SIZE));
+    let (repository, limit) = (name.clone(), page_size(page.limit, MAX_PAGE_SIZE));
     let clock = Clock {
         now_ms: api.metadata.wall_ms(),
         day_ms: api.metadata.tuning().day_ms,
