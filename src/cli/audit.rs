@@ -3,9 +3,8 @@
 
 use std::time::Duration;
 
-use reqwest::Method;
-
-use crate::api::types::{AuditLog, SigningKeys};
+use crate::api::endpoints::{GetAuditLog, ListSigningKeys, RotateSigningKey};
+use crate::api::types::{AuditLog, AuditLogQuery, KeyRotationQuery, SigningKeys};
 use crate::audit::{Event, MAX_EVENTS, Outcome};
 use crate::cli::output;
 use crate::cli::output::Format;
@@ -52,9 +51,11 @@ fn outcome_name(outcome: Outcome) -> &'static str {
 /// Prints the merged audit logs of all nodes, and names each node that did not respond.
 pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failure> {
     // A node of the previous release merges the logs only on request.
-    let seconds = args.since.as_secs();
-    let path = format!("/api/v1/audit?since_seconds={seconds}&all_nodes=true");
-    let mut log: AuditLog = client.get(&path).await?;
+    let query = AuditLogQuery {
+        since_seconds: Some(args.since.as_secs()),
+        all_nodes: Some(true),
+    };
+    let mut log = client.send(GetAuditLog { query }).await?;
     if log.events.len() >= MAX_EVENTS {
         eprintln!(
             "warning: older events of this period may be missing, because a region returns only \
@@ -101,14 +102,13 @@ pub async fn run_signing_key(
     client: Client,
     format: Format,
 ) -> Result<(), Failure> {
-    let (method, path) = match command {
-        SigningKey::List => (Method::GET, "/api/v1/signing-keys".to_owned()),
+    let keys = match command {
+        SigningKey::List => client.send(ListSigningKeys {}).await?,
         SigningKey::Rotate { drop_old } => {
-            let path = format!("/api/v1/signing-keys?drop_old={drop_old}");
-            (Method::POST, path)
+            let query = KeyRotationQuery { drop_old };
+            client.send(RotateSigningKey { query }).await?
         }
     };
-    let keys: SigningKeys = client.call(method, &path).await?;
     format.show(&keys, render_keys)
 }
 

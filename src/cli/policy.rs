@@ -7,12 +7,12 @@
 
 use std::time::Duration;
 
-use reqwest::Method;
 use serde_json::Value;
 
-use crate::api::types::PolicySpec;
+use crate::api::endpoints::{GetPolicy, ListPolicies, SetPolicy, UnsetPolicy};
 use crate::api::types::{
-    DeletionPreview, Policies, PolicyAt, PolicyChange, PolicyValue, PolicyValues,
+    DeletionPreview, Policies, PolicyAt, PolicyChange, PolicyKeysQuery, PolicyPreviewQuery,
+    PolicySpec, PolicyValue, PolicyValues,
 };
 use crate::cli::output;
 use crate::cli::output::Format;
@@ -101,14 +101,18 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
     match command {
         Command::Show { prefix: None } => {
             let client = client.with_timeout(READ_TIMEOUT);
-            let response: Policies = client.get("/api/v1/policies").await?;
+            let response = client.send(ListPolicies {}).await?;
             format.show(&response, render_policies)
         }
         Command::Show {
             prefix: Some(prefix),
         } => {
             let client = client.with_timeout(READ_TIMEOUT);
-            let response: PolicyAt = client.get(&path(&prefix)?).await?;
+            let request = GetPolicy {
+                prefix: parse_prefix(&prefix)?,
+                query: PolicyPreviewQuery::default(),
+            };
+            let response = client.send(request).await?;
             format.show(&response, render_effective)
         }
         Command::Set {
@@ -117,20 +121,21 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             dry_run,
             yes,
         } => {
-            let (path, body) = (path(&prefix)?, pairs(&settings)?);
+            let prefix = parse_prefix(&prefix)?;
+            let body = pairs(&settings)?;
             let client = client.with_timeout(CHANGE_TIMEOUT);
             let pairs = body
                 .iter()
                 .map(|(key, value)| format!("{key}={}", value.as_str().unwrap_or_default()));
             let pairs = Vec::from_iter(pairs);
             if dry_run {
-                let change = preview(&client, &path, "set", pairs);
+                let change = preview(&client, &prefix, setting, pairs);
                 return format.show(&change.await?, render_preview);
             }
-            if !yes && !is_confirmed(&client, &path, "set", pairs).await? {
+            if !yes && !is_confirmed(&client, &prefix, setting, pairs).await? {
                 return Ok(());
             }
-            let change = client.send(Method::PUT, &path, &body);
+            let change = client.send(SetPolicy { prefix, body });
             format.show(&change.await?, render_change)
         }
         Command::Unset {
@@ -140,19 +145,19 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             yes,
         } => {
             let client = client.with_timeout(CHANGE_TIMEOUT);
-            let mut path = path(&prefix)?;
+            let prefix = parse_prefix(&prefix)?;
             if dry_run {
-                let change = preview(&client, &path, "unset", keys);
+                let change = preview(&client, &prefix, unsetting, keys);
                 return format.show(&change.await?, render_preview);
             }
-            if !yes && !is_confirmed(&client, &path, "unset", keys.clone()).await? {
+            if !yes && !is_confirmed(&client, &prefix, unsetting, keys.clone()).await? {
                 return Ok(());
             }
-            for (i, key) in keys.iter().enumerate() {
-                path.push_str(if i == 0 { "?key=" } else { "&key=" });
-                path.push_str(&url_safe_key(key)?);
-            }
-            let change = client.call(Method::DELETE, &path);
+            let keys = keys.iter().map(|key| url_safe_key(key));
+            let query = PolicyKeysQuery {
+                key: keys.collect::<Result<_, _>>()?,
+            };
+            let change = client.send(UnsetPolicy { prefix, query });
             format.show(&change.await?, render_change)
         }
     }
@@ -161,8 +166,8 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
 /// On a terminal, shows the warnings about a change of anonymous access, and asks for confirmation.
 async fn is_exposure_confirmed(
     client: &Client,
-    path: &str,
-    action: &str,
+    prefix: &str,
+    action: Action,
     mut values: Vec<String>,
 ) -> Result<bool, Failure> {
     let keys = [Key::Visibility.as_str(), "anonymous-from"];
@@ -171,7 +176,7 @@ async fn is_exposure_confirmed(
     if only_restricts || !output::is_interactive() {
         return Ok(true);
     }
-    let change = preview(client, path, action, values).await?;
+    let change = preview(client, prefix, action, values).await?;
     for line in warnings(&change) {
         output::eprint(&format!("{line}\n"));
     }
@@ -182,11 +187,11 @@ async fn is_exposure_confirmed(
 /// Asks for confirmation if a change makes repositories public, or refuses every pull from a prefix.
 async fn is_confirmed(
     client: &Client,
-    path: &str,
-    action: &str,
+    prefix: &str,
+    action: Action,
     mut values: Vec<String>,
 ) -> Result<bool, Failure> {
-    if !is_exposure_confirmed(client, path, action, values.clone()).await? {
+    if !is_exposure_confirmed(client, prefix, action, values.clone()).await? {
         return Ok(false);
     }
     // The other keys do not affect the result, and can be expensive to preview.
@@ -195,7 +200,7 @@ async fn is_confirmed(
     if values.is_empty() {
         return Ok(true);
     }
-    let change = preview(client, path, action, values).await?;
+    let change = preview(client, prefix, action, values).await?;
     confirm_closing(client, &change.closed_prefixes)
 }
 
@@ -211,30 +216,47 @@ pub(super) fn confirm_closing(client: &Client, prefixes: &[String]) -> Result<bo
     output::confirm(client.cluster(), "Refuse these pulls?", false)
 }
 
-/// Requests the effect of a change without applying it. `action` is `set` or `unset`.
+/// Builds the query that previews a change: [`setting`] or [`unsetting`].
+type Action = fn(Vec<String>) -> PolicyPreviewQuery;
+
+fn setting(set: Vec<String>) -> PolicyPreviewQuery {
+    PolicyPreviewQuery {
+        set,
+        unset: Vec::new(),
+    }
+}
+
+fn unsetting(unset: Vec<String>) -> PolicyPreviewQuery {
+    PolicyPreviewQuery {
+        set: Vec::new(),
+        unset,
+    }
+}
+
+/// Requests the effect of a change without applying it.
 async fn preview(
     client: &Client,
-    path: &str,
-    action: &str,
+    prefix: &str,
+    action: Action,
     values: Vec<String>,
 ) -> Result<PolicyChange, Failure> {
-    let query = form_urlencoded::Serializer::new(String::new())
-        .extend_pairs(values.iter().map(|value| (action, value)))
-        .finish();
-    let response: PolicyAt = client.get(&format!("{path}?{query}")).await?;
-    response.preview.ok_or_else(|| {
+    let request = GetPolicy {
+        prefix: prefix.to_owned(),
+        query: action(values),
+    };
+    client.send(request).await?.preview.ok_or_else(|| {
         let message = "this server does not support `--dry-run`; nothing was changed";
         Failure::refused(message, "upgrade the server")
     })
 }
 
-/// Validates `prefix` and returns the API path of its policy.
-fn path(prefix: &str) -> Result<String, Failure> {
+/// Validates `prefix` and returns its normal form.
+fn parse_prefix(prefix: &str) -> Result<String, Failure> {
     let prefix = Prefix::from_input(prefix).map_err(|error| {
         let next_step = "use a prefix such as team or team/app, or '*' in quotes";
         Failure::refused(format!("{error}"), next_step)
     })?;
-    Ok(format!("/api/v1/policies/{prefix}"))
+    Ok(prefix.to_string())
 }
 
 /// Returns `key` if it can be placed in a URL without escaping.
@@ -266,8 +288,8 @@ fn keys(file: &str) -> Result<String, Failure> {
 }
 
 /// Parses `KEY=VALUE` arguments into a request body, and rejects duplicate keys.
-fn pairs(settings: &[String]) -> Result<serde_json::Map<String, Value>, Failure> {
-    let mut body = serde_json::Map::new();
+fn pairs(settings: &[String]) -> Result<PolicyValues, Failure> {
+    let mut body = PolicyValues::new();
     for setting in settings {
         let Some((key, value)) = setting.split_once('=') else {
             return Err(Failure::refused(
@@ -517,9 +539,9 @@ mod tests {
 
     #[test]
     fn rejects_invalid_prefixes_keys_and_settings() {
-        assert_eq!(path("team/*").ok(), path("team").ok());
+        assert_eq!(parse_prefix("team/*").ok(), parse_prefix("team").ok());
         for bad in ["*/*", "/*", "team/*/*", "team/", "Team", "a?b", ""] {
-            assert!(path(bad).is_err(), "{bad}");
+            assert!(parse_prefix(bad).is_err(), "{bad}");
         }
         assert!(url_safe_key("a&b").is_err() && url_safe_key("sparse=allow").is_err());
         assert!(pairs(&["sparse".to_owned()]).is_err());

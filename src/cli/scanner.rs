@@ -5,9 +5,8 @@
 
 use std::path::PathBuf;
 
-use reqwest::Method;
-
-use crate::api::types::{Changed, Scanner, ScannerRequest, ScannerTest, Scanners};
+use crate::api::endpoints::{DeleteScanner, GetScanner, ListScanners, PutScanner, TestScanner};
+use crate::api::types::{Scanner, ScannerRequest};
 use crate::cli::accounts::path_segment;
 use crate::cli::connection::optional_secret;
 use crate::cli::output::Format;
@@ -64,10 +63,6 @@ pub struct Settings {
     scanner_cacert: Option<PathBuf>,
 }
 
-fn path(name: &str) -> Result<String, Failure> {
-    Ok(format!("/api/v1/scanners/{}", path_segment(name)?))
-}
-
 pub async fn run(command: Command, client: Client, format: Format) -> Result<(), Failure> {
     match command {
         Command::Add {
@@ -76,24 +71,27 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             settings,
         } => {
             let description = "the Authorization header value";
-            let request = ScannerRequest {
+            let body = ScannerRequest {
                 url: Some(url),
                 prefix: settings.prefix,
                 registry: settings.registry,
                 authorization: optional_secret(settings.authorization_stdin, description)?,
                 ca: input::read_optional_file(settings.scanner_cacert.as_deref())?,
             };
-            let path = path(&name)?;
-            let old = client.find::<Scanner>(&path).await?;
+            let name = path_segment(&name)?;
+            let old = client.find(GetScanner { name: name.clone() }).await?;
             let undo = match old {
                 Some(_) => String::new(),
                 None => format!("undo: roadstead scanner remove {name}\n"),
             };
-            let added: Scanner = client.send(Method::PUT, &path, &request).await?;
+            let request = PutScanner {
+                name: name.clone(),
+                body,
+            };
+            let added = client.send(request).await?.value;
             format.note_replaced(&old, &added, &["url", "prefix", "registry"]);
             // The scanner is added even if it is unreachable now.
-            let test_result: Result<ScannerTest, _> =
-                client.call(Method::POST, &format!("{path}/test")).await;
+            let test_result = client.send(TestScanner { name }).await;
             let test_error = test_result.ok().and_then(|test_result| test_result.why);
             format.show(&added, |added| {
                 let warning = test_error.map_or(String::new(), |test_error| format!("warning: {test_error}\n"));
@@ -104,16 +102,15 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             })
         }
         Command::List => {
-            let scanners: Scanners = client.get("/api/v1/scanners").await?;
+            let scanners = client.send(ListScanners {}).await?;
             format.show(&scanners, |scanners| match scanners.scanners.as_slice() {
                 [] => "no scanners are configured; see `roadstead scanner add --help`\n".to_owned(),
                 scanners => render(scanners),
             })
         }
         Command::Test { name } => {
-            let test_result: ScannerTest = client
-                .call(Method::POST, &format!("{}/test", path(&name)?))
-                .await?;
+            let name = path_segment(&name)?;
+            let test_result = client.send(TestScanner { name }).await?;
             format.show(&test_result, |test_result| match &test_result.scanner {
                 Some(scanner) => format!("{} is reachable: {scanner}\n", test_result.name),
                 None => String::new(),
@@ -127,7 +124,10 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             }
         }
         Command::Remove { name } => {
-            let changed: Changed = client.call(Method::DELETE, &path(&name)?).await?;
+            let request = DeleteScanner {
+                name: path_segment(&name)?,
+            };
+            let changed = client.send(request).await?.value;
             format.show(&changed, |_| format!("removed scanner {name}\n"))
         }
     }

@@ -2,14 +2,14 @@
 
 use std::time::Duration;
 
-use reqwest::Method;
 use tokio::time::Instant;
 
+use crate::api::endpoints::{EncryptSecrets, GetSecrets};
 use crate::api::types::{NodeKeys, Secrets};
 use crate::cli::output;
 use crate::cli::output::Format;
 use crate::cli::stopped_loops::warn_of_stopped_loops;
-use crate::client::{Client, Failure, Progress, retry_transient};
+use crate::client::{Client, Failure, Progress};
 
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Covers a restart or an election.
@@ -40,7 +40,7 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
         }
     }
     match command {
-        Command::Status => format.show(&client.get("/api/v1/secrets").await?, render),
+        Command::Status => format.show(&client.send(GetSecrets {}).await?, render),
         Command::Encrypt { .. } => format.show(&encrypt(&client).await?, |secrets| {
             render(secrets)
                 + "\nEarlier backups, and stores that `roadstead recover` has saved, are \
@@ -55,8 +55,8 @@ async fn encrypt(client: &Client) -> Result<Secrets, Failure> {
     let (started_at, mut progress) = (Instant::now(), Progress::new("secrets encrypt"));
     let mut all_responded_at = started_at;
     loop {
-        let request = || client.call(Method::POST, "/api/v1/secrets/encrypt");
-        let secrets: Secrets = retry_transient(Instant::now() + OUTAGE_TIMEOUT, request).await?;
+        let deadline = Instant::now() + OUTAGE_TIMEOUT;
+        let secrets = client.poll(EncryptSecrets {}, deadline).await?.value;
         if secrets.is_finished {
             progress.finish();
             return Ok(secrets);

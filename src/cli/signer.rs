@@ -2,9 +2,8 @@
 
 use std::path::PathBuf;
 
-use reqwest::Method;
-
-use crate::api::types::{Changed, SignerChange, SignerList};
+use crate::api::endpoints::{DeleteSigner, ListSigners, PutSigner};
+use crate::api::types::{SignerChange, SignerList};
 use crate::cli::accounts::path_segment;
 use crate::cli::input;
 use crate::cli::output::{Columns, Format, approximate_duration};
@@ -12,8 +11,6 @@ use crate::cli::policy::confirm_closing;
 use crate::client::{Client, Failure};
 use crate::model::policy::{Prefix, is_under};
 use crate::util::clock::wall_ms;
-
-const SIGNERS_PATH: &str = "/api/v1/signers";
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -66,7 +63,6 @@ pub struct AddArgs {
 }
 
 pub async fn run(command: Command, client: Client, format: Format) -> Result<(), Failure> {
-    let path = |name: &str| Ok::<_, Failure>(format!("{SIGNERS_PATH}/{}", path_segment(name)?));
     match command {
         Command::Add(args) => {
             let change = SignerChange {
@@ -77,7 +73,7 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                 source_repository: args.source_repository,
                 provenance: args.provenance,
             };
-            let old: SignerList = client.get(SIGNERS_PATH).await?;
+            let old = client.send(ListSigners {}).await?;
             if let Some(Ok(prefix)) = change.prefix.as_deref().map(Prefix::from_input) {
                 let mut closed = old
                     .sole_signer_of
@@ -89,9 +85,11 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                     return Ok(());
                 }
             }
-            let new: SignerList = client
-                .send(Method::PUT, &path(&args.name)?, &change)
-                .await?;
+            let request = PutSigner {
+                name: path_segment(&args.name)?,
+                body: change,
+            };
+            let new = client.send(request).await?.value;
             let settings = ["prefix", "issuer", "identity", "source_repository"];
             format.note_replaced(
                 &old.signers.get(&args.name),
@@ -100,16 +98,19 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             );
             format.show(&new, render)
         }
-        Command::List => format.show(&client.get(SIGNERS_PATH).await?, render),
+        Command::List => format.show(&client.send(ListSigners {}).await?, render),
         Command::Remove { name, yes } => {
             if !yes {
-                let mut list: SignerList = client.get(SIGNERS_PATH).await?;
+                let mut list = client.send(ListSigners {}).await?;
                 let closed = list.sole_signer_of.remove(&name).unwrap_or_default();
                 if !confirm_closing(&client, &closed)? {
                     return Ok(());
                 }
             }
-            let removed: Changed = client.call(Method::DELETE, &path(&name)?).await?;
+            let request = DeleteSigner {
+                name: path_segment(&name)?,
+            };
+            let removed = client.send(request).await?.value;
             format.show(&removed, |_| format!("removed signer {name}\n"))
         }
     }

@@ -1,7 +1,8 @@
 //! Finds out beforehand how the policies affect the test images of `selftest` and drills. Their
 //! repository is exempt only from a freeze of the whole registry.
 
-use crate::api::types::{PolicyAt, Usage};
+use crate::api::endpoints::{GetPolicy, ListUsage, UsageQuery};
+use crate::api::types::PolicyPreviewQuery;
 use crate::cli::output;
 use crate::client::{Client, Failure};
 use crate::model::units;
@@ -32,7 +33,11 @@ impl Naming {
 /// Prints a note for each policy that changes a step, and fails if one prevents pushes.
 pub(super) async fn check(client: &Client) -> Result<Naming, Failure> {
     let note = |text: &str| output::eprint(&format!("note: {text}\n"));
-    let policy: PolicyAt = match client.get(&format!("/api/v1/policies/{REPOSITORY}")).await {
+    let request = GetPolicy {
+        prefix: REPOSITORY.to_owned(),
+        query: PolicyPreviewQuery::default(),
+    };
+    let policy = match client.send(request).await {
         Ok(policy) => policy,
         Err(failure) => {
             let reason = failure.message();
@@ -79,8 +84,12 @@ pub(super) async fn check(client: &Client) -> Result<Naming, Failure> {
 /// Fails if `quota`, or the rest of the repository's or the registry's quota, fits no test image.
 async fn check_quota(client: &Client, quota: u64) -> Result<(), Failure> {
     let mut free = quota;
-    for query in [String::new(), format!("?last={USAGE_CURSOR}")] {
-        let usage: Usage = client.get(&format!("/api/v1/usage{query}")).await?;
+    for last in [None, Some(USAGE_CURSOR.to_owned())] {
+        let query = UsageQuery {
+            last,
+            ..UsageQuery::default()
+        };
+        let usage = client.send(ListUsage { query }).await?;
         let rows = usage
             .prefixes
             .iter()

@@ -6,8 +6,10 @@
 
 use std::path::PathBuf;
 
-use reqwest::Method;
-
+use crate::api::endpoints::{
+    DeleteWebhook, GetWebhook, ListRejectedEvents, ListWebhooks, PutWebhook, ReplayWebhook,
+    ReplayWebhookEvent, TestWebhook,
+};
 use crate::api::types::{
     Changed, RejectedEvents, Webhook, WebhookDelivery, WebhookReplay, WebhookRequest, Webhooks,
     may_contain_token,
@@ -127,10 +129,6 @@ impl Settings {
     }
 }
 
-fn path(name: &str) -> Result<String, Failure> {
-    Ok(format!("/api/v1/webhooks/{}", path_segment(name)?))
-}
-
 pub async fn run(command: Command, client: Client, format: Format) -> Result<(), Failure> {
     match command {
         Command::Add {
@@ -138,14 +136,18 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             url,
             settings,
         } => {
-            let request = settings.request(url)?;
-            let path = path(&name)?;
-            let old = client.find::<Webhook>(&path).await?;
+            let body = settings.request(url)?;
+            let name = path_segment(&name)?;
+            let old = client.find(GetWebhook { name: name.clone() }).await?;
             let undo = match old {
                 Some(_) => String::new(),
                 None => format!("undo: roadstead webhook remove {name}\n"),
             };
-            let added: Webhook = client.send(Method::PUT, &path, &request).await?;
+            let request = PutWebhook {
+                name: name.clone(),
+                body,
+            };
+            let added = client.send(request).await?;
             format.note_replaced(
                 &old,
                 &added,
@@ -160,16 +162,19 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             })
         }
         Command::List => {
-            let list: Webhooks = client.get("/api/v1/webhooks").await?;
+            let list = client.send(ListWebhooks {}).await?;
             format.show(&list, render)
         }
         Command::Test { name } => {
-            let path = format!("{}/test", path(&name)?);
-            deliver(&client, &path, "the test event", format).await
+            let name = path_segment(&name)?;
+            let delivery = client.send(TestWebhook { name }).await?;
+            show_delivery(delivery, "the test event", format)
         }
         Command::Rejected { name } => {
-            let path = format!("{}/rejected", path(&name)?);
-            let rejected: RejectedEvents = client.get(&path).await?;
+            let request = ListRejectedEvents {
+                name: path_segment(&name)?,
+            };
+            let rejected = client.send(request).await?;
             format.show(&rejected, |rejected| render_rejected(&name, rejected))
         }
         Command::Replay {
@@ -178,52 +183,58 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             event,
         } => {
             let event = event.expect("clap requires --from or --event");
-            let path = format!("{}/replay/{event}", path(&name)?);
-            deliver(&client, &path, &format!("event {event}"), format).await
+            let request = ReplayWebhookEvent {
+                name: path_segment(&name)?,
+                event: event.to_string(),
+            };
+            let delivery = client.send(request).await?;
+            show_delivery(delivery, &format!("event {event}"), format)
         }
         Command::Replay {
             name,
             from: Some(from),
             ..
         } => {
-            let path = format!("{}/replay", path(&name)?);
-            let changed: Changed = client
-                .send(Method::POST, &path, &WebhookReplay { from })
-                .await?;
+            let changed = replay(&client, &name, from).await?;
             format.show(&changed, |_| {
                 format!("redelivering events to webhook {name}, starting at event {from}\n")
             })
         }
         Command::Resume { name } => resume(&client, &name, format).await,
         Command::Remove { name } => {
-            let changed: Changed = client.call(Method::DELETE, &path(&name)?).await?;
+            let request = DeleteWebhook {
+                name: path_segment(&name)?,
+            };
+            let changed = client.send(request).await?;
             format.show(&changed, |_| format!("removed webhook {name}\n"))
         }
     }
 }
 
+async fn replay(client: &Client, name: &str, from: u64) -> Result<Changed, Failure> {
+    let name = path_segment(name)?;
+    let body = WebhookReplay { from };
+    client.send(ReplayWebhook { name, body }).await
+}
+
 /// Ends a pause with a replay from the webhook's position, or from the oldest stored event.
 async fn resume(client: &Client, name: &str, format: Format) -> Result<(), Failure> {
-    let path = path(name)?;
-    let webhook: Webhook = client.get(&path).await?;
+    let name = path_segment(name)?;
+    let webhook = client.send(GetWebhook { name: name.clone() }).await?;
     if !webhook.is_paused {
         return format.show(&webhook, |_| format!("webhook {name} is not paused\n"));
     }
-    let list: Webhooks = client.get("/api/v1/webhooks").await?;
+    let list = client.send(ListWebhooks {}).await?;
     let from = webhook.next_event.max(list.first_event);
-    let replay = format!("{path}/replay");
-    let _: Changed = client
-        .send(Method::POST, &replay, &WebhookReplay { from })
-        .await?;
-    let resumed: Webhook = client.get(&path).await?;
+    replay(client, &name, from).await?;
+    let resumed = client.send(GetWebhook { name: name.clone() }).await?;
     format.show(&resumed, |_| {
         format!("resumed webhook {name} at event {from}\n")
     })
 }
 
-/// Asks the server to send one event, and fails unless the receiver accepts it.
-async fn deliver(client: &Client, path: &str, event: &str, format: Format) -> Result<(), Failure> {
-    let delivery: WebhookDelivery = client.call(Method::POST, path).await?;
+/// Prints the result of sending one event, and fails unless the receiver accepted it.
+fn show_delivery(delivery: WebhookDelivery, event: &str, format: Format) -> Result<(), Failure> {
     format.show(&delivery, |delivery| {
         match (&delivery.error, delivery.status) {
             (None, Some(status)) => {

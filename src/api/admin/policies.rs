@@ -8,19 +8,22 @@
 //! A request is fully validated before it is proposed, so an invalid one changes nothing.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::convert::Infallible;
 use std::io;
 
 use axum::Json;
 use axum::body::{Body, Bytes};
-use axum::extract::{Path, State};
+use axum::extract::{FromRequestParts, Path, State};
+use axum::http::Uri;
+use axum::http::request::Parts;
 use serde_json::Value;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Caller, PREFIX_PARAM, PathParam, QueryParams, Route,
-    parse_query,
+    Api, ApiError, ApiResult, Caller, Input, PathParam, Route, UnreadBody, route,
 };
 use crate::api::admin::configuration::{check_new_values, policy_step};
 use crate::api::admin::effects::Transition;
+use crate::api::endpoints;
 use crate::api::types::{Policies, Policy, PolicyAt, PolicyChange, PolicyValue, PolicyValues};
 use crate::audit::Outcome;
 use crate::model::access::Pattern;
@@ -33,35 +36,12 @@ use crate::state::policy_keys::{AnyKey, FURTHER_KEYS, FurtherKey, Storage};
 use crate::util::budget::Budget;
 use crate::util::clock::milliseconds;
 
-const POLICY_PATH: &str = "/api/v1/policies/{*prefix}";
-
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get("/api/v1/policies", list, Access::Authenticated)
-            .summary("List the policies set on each prefix")
-            .response::<Policies>(),
-        Route::get(POLICY_PATH, show, Access::PrefixAdmin("policy-show"))
-            .summary("Get the effective policy of a prefix or repository")
-            .response::<PolicyAt>()
-            .path_param("prefix", PREFIX_PARAM, "team")
-            .query_param(
-                "set",
-                "Preview the effect of setting `KEY=VALUE`; repeatable",
-            )
-            .query_param(
-                "unset",
-                "Preview the effect of unsetting this key; repeatable",
-            ),
-        Route::put(POLICY_PATH, set, Access::PrefixAdmin("policy-set"))
-            .summary("Set policy keys on a prefix")
-            .response::<PolicyChange>()
-            .path_param("prefix", PREFIX_PARAM, "team")
-            .body::<PolicyValues>(),
-        Route::delete(POLICY_PATH, unset, Access::PrefixAdmin("policy-unset"))
-            .summary("Unset policy keys on a prefix")
-            .response::<PolicyChange>()
-            .path_param("prefix", PREFIX_PARAM, "team")
-            .query_param("key", "Policy key to unset; repeatable"),
+        route::<endpoints::ListPolicies, _>(list),
+        route::<endpoints::GetPolicy, _>(show),
+        route::<endpoints::SetPolicy, _>(set),
+        route::<endpoints::UnsetPolicy, _>(unset),
     ]
 }
 
@@ -87,6 +67,59 @@ async fn read_body(body: Body) -> Result<Bytes, ApiError> {
             "the request body is incomplete, or exceeds {MAX_BODY_BYTES} bytes"
         ))
     })
+}
+
+/// The parameters of a policy query, in their order. `Query` cannot parse one that repeats.
+struct QueryPairs(Vec<(String, String)>);
+
+impl Input<endpoints::GetPolicy> for QueryPairs {}
+impl Input<endpoints::UnsetPolicy> for QueryPairs {}
+
+impl FromRequestParts<Api> for QueryPairs {
+    type Rejection = Infallible;
+
+    async fn from_request_parts(parts: &mut Parts, _: &Api) -> Result<QueryPairs, Infallible> {
+        Ok(QueryPairs::of(&parts.uri))
+    }
+}
+
+impl QueryPairs {
+    fn of(uri: &Uri) -> QueryPairs {
+        let query = uri.query().unwrap_or_default();
+        QueryPairs(
+            form_urlencoded::parse(query.as_bytes())
+                .into_owned()
+                .collect(),
+        )
+    }
+
+    /// Parses a `PolicyPreviewQuery`.
+    fn previewed_changes(self) -> Result<Changes, ApiError> {
+        let mut changes = Changes::default();
+        for (name, text) in &self.0 {
+            match (name.as_str(), text.split_once('=')) {
+                ("set", Some((key, value))) => changes.add(key, Some(value))?,
+                ("set", None) => return Err(invalid(format!("{text:?} is not KEY=VALUE"))),
+                ("unset", _) => changes.add(text, None)?,
+                _ => {}
+            }
+        }
+        Ok(changes)
+    }
+
+    /// Parses a `PolicyKeysQuery`.
+    fn keys_to_unset(self) -> Result<Changes, ApiError> {
+        let mut changes = Changes::default();
+        for (name, value) in self.0 {
+            if name != "key" {
+                return Err(invalid(format!(
+                    "unknown query parameter {name:?}; specify keys with `?key=`"
+                )));
+            }
+            changes.add(&value, None)?;
+        }
+        Ok(changes)
+    }
 }
 
 /// The keys that a request sets or unsets.
@@ -307,17 +340,9 @@ async fn preview(
     api: &Api,
     caller: &Caller,
     prefix: &Prefix,
-    query: Vec<(String, String)>,
+    query: QueryPairs,
 ) -> Result<Option<PolicyChange>, ApiError> {
-    let mut changes = Changes::default();
-    for (name, text) in &query {
-        match (name.as_str(), text.split_once('=')) {
-            ("set", Some((key, value))) => changes.add(key, Some(value))?,
-            ("set", None) => return Err(invalid(format!("{text:?} is not KEY=VALUE"))),
-            ("unset", _) => changes.add(text, None)?,
-            _ => {}
-        }
-    }
+    let changes = query.previewed_changes()?;
     if changes.is_empty() {
         return Ok(None);
     }
@@ -331,7 +356,7 @@ async fn show(
     State(api): State<Api>,
     caller: Caller,
     path: PathParam,
-    query: QueryParams<Vec<(String, String)>>,
+    query: QueryPairs,
 ) -> ApiResult<PolicyAt> {
     let prefix = parse_prefix(path)?;
     let lookup = |view: &View| Ok((own_json(view, &prefix)?, effective_json(view, &prefix)?));
@@ -340,7 +365,7 @@ async fn show(
     let editable_keys = editable_keys(&api.metadata.view(), &caller, &prefix)?;
     Ok(Json(PolicyAt {
         editable_keys,
-        preview: preview(&api, &caller, &prefix, parse_query(query, HINT)?).await?,
+        preview: preview(&api, &caller, &prefix, query).await?,
         prefix: prefix.to_string(),
         set,
         effective,
@@ -352,10 +377,10 @@ async fn set(
     State(api): State<Api>,
     caller: Caller,
     path: PathParam,
-    body: Body,
+    body: UnreadBody<PolicyValues>,
 ) -> ApiResult<PolicyChange> {
     let prefix = parse_prefix(path)?;
-    let changes = parse_settings(&read_body(body).await?)?;
+    let changes = parse_settings(&read_body(body.into_inner()).await?)?;
     change(&api, &caller, &prefix, &changes).await
 }
 
@@ -363,18 +388,10 @@ async fn unset(
     State(api): State<Api>,
     caller: Caller,
     path: PathParam,
-    query: QueryParams<Vec<(String, String)>>,
+    query: QueryPairs,
 ) -> ApiResult<PolicyChange> {
     let prefix = parse_prefix(path)?;
-    let mut changes = Changes::default();
-    for (name, value) in parse_query(query, HINT)? {
-        if name != "key" {
-            return Err(invalid(format!(
-                "unknown query parameter {name:?}; specify keys with `?key=`"
-            )));
-        }
-        changes.add(&value, None)?;
-    }
+    let changes = query.keys_to_unset()?;
     if changes.is_empty() {
         return Err(invalid("specify at least one policy key"));
     }
@@ -527,6 +544,33 @@ fn check_team_capacity(view: &View, prefix: &Prefix) -> Result<(), ApiError> {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::api::types::{PolicyKeysQuery, PolicyPreviewQuery};
+    use crate::model::endpoint::Endpoint;
+
+    fn pairs(request: impl Endpoint) -> QueryPairs {
+        QueryPairs::of(&request.target().parse().unwrap())
+    }
+
+    #[test]
+    fn parses_the_queries_that_the_endpoints_declare() {
+        let preview = pairs(endpoints::GetPolicy {
+            prefix: "team".to_owned(),
+            query: PolicyPreviewQuery {
+                set: vec!["ack=1".to_owned(), "copies=2".to_owned()],
+                unset: vec!["keep".to_owned()],
+            },
+        });
+        let changes = preview.previewed_changes().ok().unwrap();
+        assert_eq!(changes.keys, [Key::Ack, Key::Copies, Key::Keep]);
+        assert_eq!(changes.set.get(Key::Copies).as_deref(), Some("2"));
+        let key = vec!["keep".to_owned(), "ack".to_owned()];
+        let unset = pairs(endpoints::UnsetPolicy {
+            prefix: "team".to_owned(),
+            query: PolicyKeysQuery { key },
+        });
+        let changes = unset.keys_to_unset().ok().unwrap();
+        assert_eq!(changes.keys, [Key::Keep, Key::Ack]);
+    }
 
     #[test]
     fn rejects_body_with_any_invalid_setting() {

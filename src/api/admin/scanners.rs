@@ -1,12 +1,14 @@
 //! Routes that configure and test vulnerability scanners.
 
 use axum::Json;
-use axum::extract::{Path, Request, State};
+use axum::extract::{Path, State};
+use axum::http::request::Parts;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, Route, node_statuses, update_fields,
+    Api, ApiError, ApiResult, Body, Caller, Route, node_statuses, route,
 };
 use crate::api::admin::configuration::{Edit, respond};
+use crate::api::endpoints;
 use crate::api::types;
 use crate::api::types::{Changed, ScannerRequest, ScannerStatus, ScannerTest, Scanners};
 use crate::api::types::{ScannerSpec, WithEffects};
@@ -15,45 +17,15 @@ use crate::model::proto::peer::v1 as peer;
 use crate::model::scanner::Scanner;
 use crate::state::View;
 
-const SCANNER_PATH: &str = "/api/v1/scanners/{name}";
-const NAME_DESCRIPTION: &str = "Scanner name";
-const EXAMPLE_NAME: &str = "trivy";
 const HINT: &str = "see `roadstead scanner add --help` for the available settings";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get(
-            "/api/v1/scanners",
-            list,
-            Access::GlobalAdmin("scanner-list"),
-        )
-        .summary("List vulnerability scanners")
-        .response::<Scanners>(),
-        Route::get(SCANNER_PATH, show, Access::GlobalAdmin("scanner-show"))
-            .summary("Get a vulnerability scanner")
-            .response::<types::Scanner>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .errors(&[404]),
-        Route::put(SCANNER_PATH, set, Access::GlobalAdmin("scanner-set"))
-            .summary("Add or update a vulnerability scanner")
-            .response::<WithEffects<types::Scanner>>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .body::<ScannerRequest>()
-            .errors(&[409]),
-        Route::delete(SCANNER_PATH, remove, Access::GlobalAdmin("scanner-remove"))
-            .summary("Remove a vulnerability scanner")
-            .response::<WithEffects<Changed>>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .errors(&[404, 409]),
-        Route::post(
-            "/api/v1/scanners/{name}/test",
-            test,
-            Access::GlobalAdmin("scanner-test"),
-        )
-        .summary("Test the connection to a vulnerability scanner")
-        .response::<ScannerTest>()
-        .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-        .errors(&[404]),
+        route::<endpoints::ListScanners, _>(list),
+        route::<endpoints::GetScanner, _>(show),
+        route::<endpoints::PutScanner, _>(set),
+        route::<endpoints::DeleteScanner, _>(remove),
+        route::<endpoints::TestScanner, _>(test),
     ]
 }
 
@@ -116,13 +88,11 @@ async fn set(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
-    request: Request,
+    parts: Parts,
+    Body(request): Body<ScannerRequest>,
 ) -> ApiResult<WithEffects<types::Scanner>> {
-    let (parts, body) = request.into_parts();
-    let Body(update) = Body::<ScannerRequest>::read(body).await?;
     let mut edit = Edit::<ScannerSpec>::open(&api, &caller, &name, Some(&parts))?;
-    edit.spec.authorization = edit.secret(update.authorization);
-    update_fields!(edit.spec, update: url, prefix, registry, ca);
+    edit.update(request);
     let checked = edit.check(&api, HINT).await?;
     let settings = &checked.record.settings;
     let detail = format!("URL {}, prefix {}", settings.url, settings.prefix);

@@ -6,8 +6,9 @@ use axum::Json;
 use axum::extract::State;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Caller, Route, node_statuses, unavailable,
+    Api, ApiError, ApiResult, Caller, Route, node_statuses, route, unavailable,
 };
+use crate::api::endpoints::{self, ENCRYPT_ACTION};
 use crate::api::types::{NodeKeys, Secrets, WithEffects};
 use crate::health::secrets::describe;
 use crate::model::proto::state::v1 as pb;
@@ -15,27 +16,14 @@ use crate::model::proto::state::v1::command::Body as Command;
 use crate::util::budget::Budget;
 use crate::util::tasks::blocking;
 
-const PATH: &str = "/api/v1/secrets";
-const ACTION: &str = "secrets-encrypt";
 /// Longer than the interval at which nodes reload their key files.
 const RELOAD_WAIT: Duration = Duration::from_secs(1);
 const KEY_HINT: &str = "check with `roadstead secrets status` that every node responds and has the same secrets.key_file";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get(PATH, show, Access::GlobalAdmin("secrets-status"))
-            .summary("Get the keys that the stored secrets need, and those that each node has")
-            .response::<Secrets>(),
-        Route::post(
-            "/api/v1/secrets/encrypt",
-            encrypt,
-            Access::GlobalAdmin(ACTION),
-        )
-        .summary(
-            "Encrypt the stored secrets with the first key; repeat until `is_finished` is true",
-        )
-        .response::<WithEffects<Secrets>>()
-        .errors(&[409]),
+        route::<endpoints::GetSecrets, _>(show),
+        route::<endpoints::EncryptSecrets, _>(encrypt),
     ]
 }
 
@@ -109,7 +97,12 @@ async fn encrypt(State(api): State<Api>, caller: Caller) -> ApiResult<WithEffect
     if let Some((command, detail)) = command {
         let fingerprint = command.fingerprint.clone();
         let committed = caller
-            .commit(ACTION, &key, detail, Command::EncryptSecrets(command))
+            .commit(
+                ENCRYPT_ACTION,
+                &key,
+                detail,
+                Command::EncryptSecrets(command),
+            )
             .await;
         let is_outdated = || {
             let planned = api.metadata.view().plan_encryption(&key);

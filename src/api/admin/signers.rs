@@ -3,34 +3,20 @@
 use axum::Json;
 use axum::extract::{Path, State};
 
-use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, Route, update_field,
-};
+use crate::api::admin::call::{Api, ApiError, ApiResult, Caller, Route, UnreadBody, route};
 use crate::api::admin::configuration::{Edit, MAX_ROOT_BYTES, respond, signer_summary};
-use crate::api::types::{Changed, FileContent, SignerChange, SignerList, SignerSpec, WithEffects};
+use crate::api::endpoints;
+use crate::api::types::{Changed, SignerChange, SignerList, SignerSpec, WithEffects};
 use crate::model::access::Pattern;
 use crate::model::policy::{KeylessSigner, Prefix};
 use crate::state::View;
 use crate::util::budget::Budget;
 
-const SIGNER_PATH: &str = "/api/v1/signers/{name}";
-
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get("/api/v1/signers", list, Access::Authenticated)
-            .summary("List keyless signers")
-            .response::<SignerList>(),
-        Route::put(SIGNER_PATH, set, Access::GlobalAdmin("signer-set"))
-            .summary("Add or update a keyless signer")
-            .response::<WithEffects<SignerList>>()
-            .path_param("name", "Signer name", "release")
-            .body::<SignerChange>()
-            .errors(&[409]),
-        Route::delete(SIGNER_PATH, remove, Access::GlobalAdmin("signer-remove"))
-            .summary("Remove a keyless signer")
-            .response::<WithEffects<Changed>>()
-            .path_param("name", "Signer name", "release")
-            .errors(&[404]),
+        route::<endpoints::ListSigners, _>(list),
+        route::<endpoints::PutSigner, _>(set),
+        route::<endpoints::DeleteSigner, _>(remove),
     ]
 }
 
@@ -76,19 +62,11 @@ async fn set(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
-    body: axum::body::Body,
+    body: UnreadBody<SignerChange>,
 ) -> ApiResult<WithEffects<SignerList>> {
-    let Body(change) = Body::<SignerChange>::read_up_to(body, 4 * MAX_ROOT_BYTES).await?;
+    let change = body.read_up_to(4 * MAX_ROOT_BYTES).await?;
     let mut edit = open(&api, &caller, &name).await?;
-    update_field(&mut edit.spec.prefix, change.prefix);
-    update_field(
-        &mut edit.spec.trusted_root,
-        change.trusted_root.map(FileContent::Text),
-    );
-    update_field(&mut edit.spec.issuer, change.issuer);
-    update_field(&mut edit.spec.identity, change.identity);
-    update_field(&mut edit.spec.source_repository, change.source_repository);
-    update_field(&mut edit.spec.provenance, change.provenance);
+    edit.update(change);
     let checked = edit
         .check(&api, "see `roadstead signer add --help`")
         .await?;

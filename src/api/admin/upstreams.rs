@@ -5,17 +5,17 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
-use serde::Deserialize;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, QueryParams, Route, parse_query, update_field,
-    update_fields,
+    Api, ApiError, ApiResult, Body, Caller, QueryParams, Route, parse_query, route,
 };
 use crate::api::admin::configuration::{Edit, respond};
 use crate::api::admin::upstream_pins;
+use crate::api::endpoints;
 use crate::api::types;
 use crate::api::types::{
-    Allowance, UpstreamPin, UpstreamRemoved, UpstreamRequest, UpstreamTest, Upstreams,
+    Allowance, UpstreamPin, UpstreamRemoved, UpstreamRequest, UpstreamTest, UpstreamTestQuery,
+    Upstreams,
 };
 use crate::api::types::{UpstreamSpec, WithEffects};
 use crate::model::oci::ImageName;
@@ -24,50 +24,17 @@ use crate::model::upstream::{EcrApi, RemoteName, StepResult, Upstream, parse_add
 use crate::transfer::reference::{parse_runtime_reference, split_host};
 use crate::util::budget::REQUEST_BUDGET;
 
-const UPSTREAM_PATH: &str = "/api/v1/upstreams/{name}";
-const NAME_DESCRIPTION: &str = "Upstream name";
-const EXAMPLE_NAME: &str = "hub";
 /// How long the figure of a rate limit is shown if the upstream states no window.
 const DEFAULT_WINDOW_SECONDS: u64 = 3600;
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get(
-            "/api/v1/upstreams",
-            list,
-            Access::GlobalAdmin("upstream-list"),
-        )
-        .summary("List upstream registries")
-        .response::<Upstreams>(),
-        Route::get(UPSTREAM_PATH, show, Access::GlobalAdmin("upstream-show"))
-            .summary("Get an upstream registry")
-            .response::<types::Upstream>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME),
-        Route::put(UPSTREAM_PATH, set, Access::GlobalAdmin("upstream-set"))
-            .summary("Add or update an upstream registry")
-            .adds("upstream", |view, name| Ok(view.upstream(name)?.is_some()))
-            .response::<WithEffects<types::Upstream>>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .body::<UpstreamRequest>()
-            .errors(&[409]),
-        Route::delete(
-            UPSTREAM_PATH,
-            remove,
-            Access::GlobalAdmin("upstream-remove"),
-        )
-        .summary("Remove an upstream registry")
-        .response::<WithEffects<UpstreamRemoved>>()
-        .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-        .errors(&[409]),
-        Route::post(
-            "/api/v1/upstreams/{name}/test",
-            test,
-            Access::GlobalAdmin("upstream-test"),
-        )
-        .summary("Test a pull from an upstream registry")
-        .response::<UpstreamTest>()
-        .query_param("image", "The image to test. Defaults to a cached one")
-        .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME),
+        route::<endpoints::ListUpstreams, _>(list),
+        route::<endpoints::GetUpstream, _>(show),
+        route::<endpoints::PutUpstream, _>(set)
+            .adds("upstream", |view, name| Ok(view.upstream(name)?.is_some())),
+        route::<endpoints::DeleteUpstream, _>(remove),
+        route::<endpoints::TestUpstream, _>(test),
     ]
 }
 
@@ -153,15 +120,11 @@ async fn set(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
-    Body(mut request): Body<UpstreamRequest>,
+    Body(request): Body<UpstreamRequest>,
 ) -> ApiResult<WithEffects<types::Upstream>> {
     let (before, pins) = (api.metadata.view().upstream(&name)?, request.pins.clone());
     let mut edit = Edit::<UpstreamSpec>::open(&api, &caller, &name, None)?;
-    update_field(&mut edit.spec.cache_running, request.cache_running);
-    update_field(&mut edit.spec.platforms, request.platforms.take());
-    let token_hosts = request.token_hosts.take();
     apply_request(&mut edit, request)?;
-    update_field(&mut edit.spec.token_hosts, token_hosts);
     let mut checked = edit.check(&api, HINT).await?;
     let deadline = tokio::time::Instant::now() + REQUEST_BUDGET;
     let mut images = Vec::new();
@@ -202,45 +165,42 @@ async fn set(
 }
 
 /// Applies the fields that `request` sets.
-fn apply_request(edit: &mut Edit<UpstreamSpec>, request: UpstreamRequest) -> Result<(), ApiError> {
-    let acr = request.acr;
-    edit.spec.password = edit.secret(
-        request
-            .user
-            .as_ref()
-            .map(|_| request.password.unwrap_or_default()),
-    );
+fn apply_request(
+    edit: &mut Edit<UpstreamSpec>,
+    mut request: UpstreamRequest,
+) -> Result<(), ApiError> {
+    // A password is set only together with its user.
+    let password = request.password.take().unwrap_or_default();
+    request.password = request.user.is_some().then_some(password);
     let spec = &mut edit.spec;
     let host = |text: &str| parse_address(text).ok().map(|(_, host)| host);
     let server = |spec: &UpstreamSpec| host(spec.address.as_ref().unwrap_or(&spec.registry));
     let before = server(spec);
-    if let Some(registry) = request.registry {
-        // Repeating the same registry name must not reset a custom address.
-        if host(&registry) != host(&spec.registry) || before == host(&registry) {
-            spec.address = None;
-        }
-        spec.registry = registry;
+    // Repeating the same registry name must not reset a custom address.
+    if let Some(registry) = &request.registry
+        && (host(registry) != host(&spec.registry) || before == host(registry))
+    {
+        spec.address = None;
     }
-    update_field(
-        &mut spec.address,
-        request
-            .address
-            .map(|address| Some(address).filter(|address| !address.is_empty())),
-    );
+    edit.update(UpstreamRequest {
+        registry: request.registry.take(),
+        address: request.address.take(),
+        ..UpstreamRequest::default()
+    });
+    let spec = &mut edit.spec;
     // Credentials are valid for one server and one purpose: an AWS secret key must never be sent
     // as a registry password.
     let is_moved = server(spec) != before;
-    if is_moved && spec.acr && acr.is_none() {
+    if is_moved && spec.acr && request.acr.is_none() {
         return Err(ApiError::invalid(
             "changing the address of an ACR upstream resets its authentication",
             "pass `--acr true` again, or `--acr false`",
         ));
     }
-    if acr.is_some_and(|acr| acr != spec.acr) {
+    if request.acr.is_some_and(|acr| acr != spec.acr) {
         spec.user.clear();
         spec.token_hosts.clear();
     }
-    update_field(&mut spec.acr, acr);
     if is_moved || request.ecr.is_some_and(|ecr| ecr != spec.ecr) {
         // Otherwise a new access key for a moved ECR upstream would be used as a registry password.
         if spec.ecr && request.ecr.is_none() {
@@ -259,16 +219,7 @@ fn apply_request(edit: &mut Edit<UpstreamSpec>, request: UpstreamRequest) -> Res
     if is_moved || lifts_allow {
         spec.needs_login.take_if(|needs_login| !*needs_login);
     }
-    spec.needs_login = request.needs_login.or(spec.needs_login);
-    let duration = |seconds: u64| Some(format!("{seconds}s"));
-    update_fields!(spec, request: ecr_region, ecr_endpoint, user, prefix, ca);
-    update_fields!(spec, request: mirrors, allow, open, pins);
-    update_field(&mut spec.keep, request.keep_seconds.map(duration));
-    update_field(&mut spec.tag_age, request.tag_age_seconds.map(duration));
-    update_field(
-        &mut spec.max_size,
-        request.max_bytes.map(|bytes| Some(format!("{bytes}B"))),
-    );
+    edit.update(request);
     Ok(())
 }
 
@@ -281,12 +232,6 @@ async fn remove(
     let edit = Edit::<UpstreamSpec>::open(&api, &caller, &name, None)?;
     let (_, effects) = edit.remove(&api, &caller).await?;
     respond(UpstreamRemoved { name, prefix }, effects)
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct TestParams {
-    image: Option<String>,
 }
 
 /// Parses the image of a test: a name with the upstream's prefix, or a reference with its host.
@@ -314,10 +259,10 @@ fn image_to_test(upstream: &Upstream, text: &str) -> Result<ImageName, ApiError>
 async fn test(
     State(api): State<Api>,
     Path(name): Path<String>,
-    params: QueryParams<TestParams>,
+    params: QueryParams<UpstreamTestQuery>,
 ) -> ApiResult<UpstreamTest> {
     let upstream = find(&api, &name)?;
-    let TestParams { image } = parse_query(params, "see `roadstead upstream test --help`")?;
+    let UpstreamTestQuery { image } = parse_query(params, "see `roadstead upstream test --help`")?;
     let image = image.map(|it| image_to_test(&upstream, &it)).transpose()?;
     let Some(registry) = &api.registry else {
         let hint = "use `--server` to connect to a data region";

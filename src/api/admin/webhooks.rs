@@ -6,12 +6,12 @@
 use std::io;
 
 use axum::Json;
-use axum::extract::{Path, Request, State};
+use axum::extract::{Path, State};
+use axum::http::request::Parts;
 
-use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, Route, update_fields,
-};
+use crate::api::admin::call::{Api, ApiError, ApiResult, Body, Caller, Route, route};
 use crate::api::admin::configuration::Edit;
+use crate::api::endpoints;
 use crate::api::types;
 use crate::api::types::WebhookSpec;
 use crate::api::types::{
@@ -27,74 +27,19 @@ use crate::model::webhook::{RequestBody, Webhook};
 use crate::state::View;
 use crate::state::machine::members::lineage::is_webhook_paused;
 
-const WEBHOOK_PATH: &str = "/api/v1/webhooks/{name}";
-const REPLAY_PATH: &str = "/api/v1/webhooks/{name}/replay";
-const REPLAY_EVENT_PATH: &str = "/api/v1/webhooks/{name}/replay/{event}";
-const REJECTED_PATH: &str = "/api/v1/webhooks/{name}/rejected";
-const NAME_DESCRIPTION: &str = "Webhook name";
-const EXAMPLE_NAME: &str = "ci";
 const HINT: &str = "see `roadstead webhook add --help` for the available settings";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get(
-            "/api/v1/webhooks",
-            list,
-            Access::GlobalAdmin("webhook-list"),
-        )
-        .summary("List webhooks")
-        .response::<Webhooks>(),
-        Route::get(WEBHOOK_PATH, show, Access::GlobalAdmin("webhook-show"))
-            .summary("Get a webhook")
-            .response::<types::Webhook>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .errors(&[404]),
-        Route::put(WEBHOOK_PATH, set, Access::GlobalAdmin("webhook-set"))
-            .summary("Add or update a webhook")
-            .adds("webhook", |view, name| Ok(view.webhook(name)?.is_some()))
-            .response::<types::Webhook>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .body::<WebhookRequest>()
-            .errors(&[409]),
-        Route::delete(WEBHOOK_PATH, remove, Access::GlobalAdmin("webhook-remove"))
-            .summary("Delete a webhook")
-            .response::<Changed>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .errors(&[404, 409]),
-        Route::post(REPLAY_PATH, replay, Access::GlobalAdmin("webhook-replay"))
-            .summary("Redeliver a webhook's events, starting from a given event")
-            .response::<Changed>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .body::<WebhookReplay>()
-            .errors(&[404, 409]),
-        Route::get(
-            REJECTED_PATH,
-            rejected,
-            Access::GlobalAdmin("webhook-rejected"),
-        )
-        .summary("List the events that a webhook's receiver rejected")
-        .response::<RejectedEvents>()
-        .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-        .errors(&[404]),
-        Route::post(
-            REPLAY_EVENT_PATH,
-            replay_event,
-            Access::GlobalAdmin("webhook-replay"),
-        )
-        .summary("Redeliver one event and return the receiver's response")
-        .response::<WebhookDelivery>()
-        .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-        .path_param("event", "Event number", "1")
-        .errors(&[404]),
-        Route::post(
-            "/api/v1/webhooks/{name}/test",
-            test,
-            Access::GlobalAdmin("webhook-test"),
-        )
-        .summary("Send a test event and return the receiver's response")
-        .response::<WebhookDelivery>()
-        .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-        .errors(&[404]),
+        route::<endpoints::ListWebhooks, _>(list),
+        route::<endpoints::GetWebhook, _>(show),
+        route::<endpoints::PutWebhook, _>(set)
+            .adds("webhook", |view, name| Ok(view.webhook(name)?.is_some())),
+        route::<endpoints::DeleteWebhook, _>(remove),
+        route::<endpoints::ReplayWebhook, _>(replay),
+        route::<endpoints::ListRejectedEvents, _>(rejected),
+        route::<endpoints::ReplayWebhookEvent, _>(replay_event),
+        route::<endpoints::TestWebhook, _>(test),
     ]
 }
 
@@ -171,16 +116,11 @@ async fn set(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
-    request: Request,
+    parts: Parts,
+    Body(request): Body<WebhookRequest>,
 ) -> ApiResult<types::Webhook> {
-    let (parts, body) = request.into_parts();
-    let Body(update) = Body::<WebhookRequest>::read(body).await?;
     let mut edit = Edit::<WebhookSpec>::open(&api, &caller, &name, Some(&parts))?;
-    edit.spec.secret = edit.secret(update.secret);
-    edit.spec.authorization = edit.secret(update.authorization);
-    let spec = &mut edit.spec;
-    update_fields!(spec, update: url, prefix, format, registry, ca);
-    update_fields!(spec, update: events);
+    edit.update(request);
     let checked = edit.check(&api, HINT).await?;
     let pb::WebhookRecord {
         url,

@@ -5,6 +5,8 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::api::types::configuration::is_exactly_true;
+
 /// The caller's identity and permissions. Response of `GET /api/v1/whoami`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct WhoAmI {
@@ -139,12 +141,12 @@ pub struct Made {
 }
 
 /// Response of `PUT /api/v1/accounts/NAME`.
-#[derive(Serialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 pub(crate) struct CreatedAccount {
     #[serde(flatten)]
     pub made: Made,
     /// Warnings about the new account's networks, and its effects on other accounts.
-    #[serde(skip_serializing_if = "Vec::is_empty")]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub effects: Vec<String>,
 }
 
@@ -250,4 +252,59 @@ pub(crate) struct AuditLog {
     /// The nodes whose entries are missing, each with the reason. Absent with `all_nodes=false`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub gaps: Option<Vec<String>>,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct ConsentQuery {
+    /// `true` to widen the access of a secret or of members that a prefix administrator issued
+    #[serde(default, deserialize_with = "is_exactly_true")]
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub consent: bool,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct RevocationQuery {
+    /// Repository pattern of the grant to revoke
+    pub pattern: String,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct KeyRotationQuery {
+    /// If `true`, invalidate all tokens signed with older keys
+    #[serde(default)]
+    pub drop_old: bool,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct AuditLogQuery {
+    /// Maximum age of the events, in seconds (default: one day)
+    pub since_seconds: Option<u64>,
+    /// `false` to get only the log of the node that serves the request
+    pub all_nodes: Option<bool>,
+}
+
+#[cfg(test)]
+mod tests {
+    use axum::extract::Query;
+
+    use super::*;
+
+    #[test]
+    fn only_the_value_true_gives_consent() {
+        for (query, expected) in [
+            ("consent=true", true),
+            ("other=1&consent=true", true),
+            ("consent=false", false),
+            ("consent=1", false),
+            ("consent", false),
+            ("", false),
+        ] {
+            let uri = format!("/?{query}").parse().unwrap();
+            let parsed = Query::<ConsentQuery>::try_from_uri(&uri).unwrap();
+            assert_eq!(parsed.consent, expected, "{query}");
+        }
+    }
 }

@@ -94,3 +94,17 @@ pub struct PlannedDeletion {
     /// Time the deletion is due, in milliseconds since the Unix epoch; null if it is already due.
     pub due_at_ms: Option<u64>,
 }
+
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct PolicyPreviewQuery {
+    /// Preview the effect of setting `KEY=VALUE`; repeatable
+    pub set: Vec<String>,
+    /// Preview the effect of unsetting this key; repeatable
+    pub unset: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct PolicyKeysQuery {
+    /// Policy key to unset; repeatable
+    pub key: Vec<String>,
+}

@@ -5,6 +5,11 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::api::types::secret_ref::SecretRef;
+use crate::api::types::settings::{
+    SecretValues, Setting, Update, duration_text, object_settings, unless_empty, without_defaults,
+};
+
 /// An identity provider. Response of `GET /api/v1/providers/{name}`. The client secret is never returned.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Provider {
@@ -48,57 +53,114 @@ pub struct Ldap {
     pub group_filter: String,
 }
 
-/// LDAP settings to change. Omitted fields are unchanged.
-#[derive(Clone, Debug, Default, PartialEq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct LdapRequest {
+object_settings! {
+    /// The settings of an LDAP directory.
+    #[schemars(extend("required" = ["urls", "base"]))]
+    pub(crate) struct LdapSpec;
+
+    /// LDAP settings to change. Omitted fields are unchanged.
+    pub(crate) struct LdapRequest;
+
     /// Server URLs such as `ldaps://HOST`, tried in order.
-    pub urls: Option<Vec<String>>,
-    /// Whether to use StartTLS with `ldap://HOST` URLs.
-    pub start_tls: Option<bool>,
-    /// The DN used to search the directory. If empty, searches are anonymous.
-    pub bind_dn: Option<String>,
-    pub bind_password: Option<String>,
-    pub base: Option<String>,
-    /// The user search filter. `{}` is replaced by the username entered at sign-in.
-    pub filter: Option<String>,
-    /// The base DN for group searches. If empty, `base` is used.
-    pub group_base: Option<String>,
+    urls: Vec<String>,
+    /// Use StartTLS with `ldap://HOST` URLs.
+    start_tls: bool => {
+        /// Whether to use StartTLS with `ldap://HOST` URLs.
+        start_tls
+    },
+    /// The DN used to search the directory. If omitted, searches are anonymous.
+    bind_dn: String => {
+        /// The DN used to search the directory. If empty, searches are anonymous.
+        bind_dn
+    },
+    bind_password: Option<SecretRef>,
+    /// The base DN for user searches.
+    base: String => { base },
+    /// The user search filter. `{}` is replaced by the username.
+    filter: Option<String> => {
+        /// The user search filter. `{}` is replaced by the username entered at sign-in.
+        filter
+    },
+    /// The base DN for group searches. Defaults to `base`.
+    group_base: Option<String> => {
+        /// The base DN for group searches. If empty, `base` is used.
+        group_base: String = unless_empty
+    },
     /// The group search filter. `{}` is replaced by the member's DN, and `{name}` by the username.
-    pub group_filter: Option<String>,
+    group_filter: Option<String>,
 }
 
-/// Request body of `PUT /api/v1/providers/{name}`. Omitted fields are unchanged.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct ProviderRequest {
-    pub title: Option<String>,
-    /// The provider's issuer URL, for example `https://login.example.com/realms/acme`.
-    pub issuer: Option<String>,
-    pub client_id: Option<String>,
-    /// The client secret; empty if the provider does not require one.
-    pub client_secret: Option<String>,
-    /// A separate client for the device flow of `roadstead login`; empty to use `client_id`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub cli_client_id: Option<String>,
-    /// The secret of that client. Changing `cli_client_id` clears it.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub cli_client_secret: Option<String>,
-    pub scopes: Option<Vec<String>>,
-    pub name_claim: Option<String>,
-    pub groups_claim: Option<String>,
-    /// The separator of a groups claim that is one string. If empty, the string is one group.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub groups_separator: Option<String>,
-    pub groups: Option<BTreeMap<String, Vec<String>>>,
-    pub claims: Option<BTreeMap<String, String>>,
-    pub stay_seconds: Option<u64>,
+impl Setting for Option<LdapSpec> {
+    type Value = LdapRequest;
+
+    fn set(&mut self, request: LdapRequest, secrets: &mut SecretValues) {
+        request.apply_to(self.get_or_insert_default(), secrets);
+    }
+}
+
+object_settings! {
+    /// An identity provider. Requires either `issuer` and `client_id`, or `ldap`.
+    pub(crate) struct ProviderSpec;
+
+    /// Request body of `PUT /api/v1/providers/{name}`. Omitted fields are unchanged.
+    #[schemars(transform = without_defaults(&[
+        "cli_client_id", "cli_client_secret", "groups_separator",
+    ]))]
+    pub(crate) struct ProviderRequest;
+
+    /// The display name shown to users.
+    title: String => { title },
+    /// The OpenID Connect issuer URL.
+    issuer: String => {
+        /// The provider's issuer URL, for example `https://login.example.com/realms/acme`.
+        issuer
+    },
+    client_id: String,
+    client_secret: Option<SecretRef> => {
+        /// The client secret; empty if the provider does not require one.
+        client_secret
+    },
+    /// The ID of a separate client for the device flow of `roadstead login`.
+    cli_client_id: String => {
+        /// A separate client for the device flow of `roadstead login`; empty to use `client_id`.
+        cli_client_id
+    },
+    cli_client_secret: Option<SecretRef> => {
+        /// The secret of that client. Changing `cli_client_id` clears it.
+        cli_client_secret
+    },
+    /// Scopes requested in addition to `openid`. Defaults to `profile` and `email`.
+    scopes: Option<Vec<String>> => { scopes },
+    /// The claim or LDAP attribute that contains the account name. Defaults to `preferred_username`, or
+    /// to `uid` for LDAP.
+    name_claim: Option<String> => { name_claim },
+    /// The claim that lists the user's groups. Defaults to `groups`.
+    groups_claim: Option<String> => { groups_claim },
+    /// The separator of a groups claim that is one string. If omitted, the string is one group.
+    groups_separator: String => {
+        /// The separator of a groups claim that is one string. If empty, the string is one group.
+        groups_separator
+    },
+    /// Maps the provider's group names or IDs to registry groups.
+    groups: BTreeMap<String, Vec<String>> => { groups },
+    /// The URL to query when a user has more groups than fit in a token.
+    groups_url: String => {
+        /// The URL to query when a user has more groups than fit in a token. If empty, Microsoft Graph is used.
+        groups_url
+    },
+    /// Claims or LDAP attributes that a user must have to sign in.
+    claims: BTreeMap<String, String> => { claims },
+    /// How long an account remains valid after a sign-in. Defaults to `30d`.
+    stay: Option<String> => { stay_seconds: u64 = duration_text },
     /// A CA certificate to trust, in PEM format.
-    pub ca: Option<String>,
-    /// The URL to query when a user has more groups than fit in a token. If empty, Microsoft Graph is used.
-    pub groups_url: Option<String>,
-    /// Settings for using an LDAP directory instead of OpenID Connect.
-    pub ldap: Option<LdapRequest>,
+    ca: String,
+    ldap: Option<LdapSpec> => {
+        /// Settings for using an LDAP directory instead of OpenID Connect.
+        ldap
+    },
+    /// The networks from which the provider's users may log in, in CIDR notation, or `[any]`. If omitted, an
+    /// existing provider keeps its networks.
+    from: Option<Vec<String>> => {},
 }
 
 /// Response of `POST /api/v1/providers/{name}/test`.

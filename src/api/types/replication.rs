@@ -4,6 +4,8 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::api::types::secret_ref::SecretRef;
+use crate::api::types::settings::{Plain, duration_text, object_settings, size_text};
 use crate::api::types::transfers::Transfer;
 
 /// Response of `GET /api/v1/replication-rules`.
@@ -20,6 +22,8 @@ pub enum ReplicationDirection {
     /// Copies images from this cluster to the remote registry.
     Export,
 }
+
+impl Plain for ReplicationDirection {}
 
 /// Response of `GET /api/v1/replication-rules/{name}`. The password is never returned. For the meaning of
 /// each setting, see the request body of `PUT` on the same path.
@@ -49,50 +53,84 @@ pub struct ReplicationRule {
     pub status: Transfer,
 }
 
-/// Request body of `PUT /api/v1/replication-rules/{name}`. Omitted fields are unchanged, and an empty
-/// string, an empty list or 0 clears a field. A request that changes nothing writes nothing.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct ReplicationRuleRequest {
-    /// Required for a new rule.
-    pub direction: Option<ReplicationDirection>,
-    /// The remote registry, as `[SCHEME://]HOST[:PORT][/PATH]`. The path is one repository or image for an
-    /// import, and the target prefix for an export. Required for a new rule. Changing the scheme, host or
-    /// port removes the stored credentials.
-    pub remote: Option<String>,
+object_settings! {
+    /// A replication rule: an import or export that the cluster runs on a schedule.
+    #[schemars(extend("required" = ["direction", "remote"]))]
+    pub(crate) struct ReplicationSpec;
+
+    /// Request body of `PUT /api/v1/replication-rules/{name}`. Omitted fields are unchanged, and an empty
+    /// string, an empty list or 0 clears a field. A request that changes nothing writes nothing.
+    pub(crate) struct ReplicationRuleRequest;
+
+    direction: Option<ReplicationDirection> => {
+        /// Required for a new rule.
+        direction
+    },
+    /// The remote registry, as `[SCHEME://]HOST[:PORT][/PATH]`.
+    remote: String => {
+        /// The remote registry, as `[SCHEME://]HOST[:PORT][/PATH]`. The path is one repository or image for an
+        /// import, and the target prefix for an export. Required for a new rule. Changing the scheme, host or
+        /// port removes the stored credentials.
+        remote
+    },
     /// The prefix that an import adds to repository names.
-    pub prefix: Option<String>,
+    prefix: String,
     /// Copy only images that match one of these `REPOSITORY[:TAG]` patterns.
-    pub only: Option<Vec<String>>,
+    only: Vec<String>,
     /// Exclude images that match one of these patterns.
-    pub except: Option<Vec<String>>,
+    except: Vec<String>,
     /// Copy only images that have all of these labels or annotations, each as `KEY[=PATTERN]`.
-    pub labels: Option<Vec<String>>,
+    labels: Vec<String>,
     /// Copy only images that support one of these platforms, such as `linux/arm64`.
-    pub platforms: Option<Vec<String>>,
+    platforms: Vec<String>,
     /// The source repositories, for a registry without a catalog.
-    pub repositories: Option<Vec<String>>,
-    /// The number of leading path components to strip from repository names. The last component is always
-    /// kept.
-    pub flatten: Option<u32>,
-    /// The bandwidth limit, in bytes per second.
-    pub bytes_per_second: Option<u64>,
+    repositories: Vec<String>,
+    /// The number of leading path components to strip from repository names.
+    flatten: u32 => {
+        /// The number of leading path components to strip from repository names. The last component is always
+        /// kept.
+        flatten
+    },
+    /// The bandwidth limit in bytes per second, such as `50MiB`.
+    bandwidth: Option<String> => {
+        /// The bandwidth limit, in bytes per second.
+        bytes_per_second: u64 = size_text
+    },
     /// Overwrite tags that were changed at the target since the last sync.
-    pub overwrite: Option<bool>,
+    overwrite: bool,
     /// Never update a tag that exists at the target.
-    pub only_new: Option<bool>,
-    /// The time between the end of a run and the start of the next. Replaces a stored `cron`. A rule without
-    /// a schedule runs only on request.
-    pub every_seconds: Option<u64>,
-    /// A cron schedule in UTC. Replaces a stored `every_seconds`.
-    pub cron: Option<String>,
+    only_new: bool,
+    /// The time between the end of a run and the start of the next, such as `1h`.
+    every: Option<String> => {
+        /// The time between the end of a run and the start of the next. Replaces a stored `cron`. A rule without
+        /// a schedule runs only on request.
+        every_seconds: u64 = interval_text
+    },
+    /// A cron schedule in UTC, as an alternative to `every`.
+    cron: String => {
+        /// A cron schedule in UTC. Replaces a stored `every_seconds`.
+        cron
+    },
     /// The preferred region for runs. If that region is down, another region runs the rule.
-    pub region: Option<String>,
-    /// Suspend the schedule.
-    pub paused: Option<bool>,
-    /// The username for the remote registry. Changing the username removes the stored password.
-    pub user: Option<String>,
-    pub password: Option<String>,
-    /// CA certificates to trust in addition to the system trust store, in PEM format.
-    pub ca: Option<String>,
+    region: String,
+    /// Suspend the schedule. A rule that a restore paused, or a paused export with `overwrite`, resumes only if this is set to false.
+    paused: Option<bool> => {
+        /// Suspend the schedule.
+        paused
+    },
+    user: String => {
+        /// The username for the remote registry. Changing the username removes the stored password.
+        user
+    },
+    password: Option<SecretRef>,
+    /// A CA certificate to trust, in PEM format.
+    ca: String => {
+        /// CA certificates to trust in addition to the system trust store, in PEM format.
+        ca
+    },
+}
+
+/// Converts `every_seconds`, for which 0 means no schedule.
+fn interval_text(seconds: u64) -> Option<String> {
+    duration_text(seconds).filter(|_| seconds > 0)
 }

@@ -3,6 +3,9 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::api::types::secret_ref::SecretRef;
+use crate::api::types::settings::object_settings;
+
 /// Response of `GET /api/v1/scanners`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Scanners {
@@ -45,20 +48,34 @@ pub struct ScannerStatus {
     pub last_error_at_ms: Option<u64>,
 }
 
-/// Request body of `PUT /api/v1/scanners/{name}`. Omitted fields are unchanged.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct ScannerRequest {
-    /// URL of the scanner adapter, without `/api/v1`.
-    pub url: Option<String>,
-    pub prefix: Option<String>,
-    /// The only registry URL that the scanner may pull from. An empty string restores the default:
-    /// the URL of this request, with other regions as a fallback.
-    pub registry: Option<String>,
-    /// Value of the `Authorization` header, sent verbatim. If empty, the header is not sent.
-    pub authorization: Option<String>,
+object_settings! {
+    /// A vulnerability scanner.
+    #[schemars(extend("required" = ["url"]))]
+    pub(crate) struct ScannerSpec;
+
+    /// Request body of `PUT /api/v1/scanners/{name}`. Omitted fields are unchanged.
+    pub(crate) struct ScannerRequest;
+
+    /// The URL of the scanner adapter, without `/api/v1`.
+    url: String => {
+        /// URL of the scanner adapter, without `/api/v1`.
+        url
+    },
+    /// The prefix of the repositories to scan. Defaults to `*`.
+    prefix: Option<String> => { prefix },
+    /// The only registry URL that the scanner may pull from. By default, it may use any region.
+    registry: Option<String> => {
+        /// The only registry URL that the scanner may pull from. An empty string restores the default:
+        /// the URL of this request, with other regions as a fallback.
+        registry
+    },
+    /// The value of the `Authorization` header.
+    authorization: Option<SecretRef> => {
+        /// Value of the `Authorization` header, sent verbatim. If empty, the header is not sent.
+        authorization
+    },
     /// A CA certificate to trust, in PEM format.
-    pub ca: Option<String>,
+    ca: String,
 }
 
 /// Response of `POST /api/v1/scanners/{name}/test`.

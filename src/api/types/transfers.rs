@@ -1,5 +1,4 @@
-//! API types for `import` and `export`, which copy images between registries: progress reports, and
-//! the sync ledger, which records the digest on which both sides last agreed for each tag.
+//! API types for `import` and `export`, which copy images between registries.
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -20,10 +19,9 @@ pub struct NewTransfer {
     pub report: TransferReport,
 }
 
-/// Request body of `PUT /api/v1/sync/{image}`.
-#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
-pub struct SyncedDigest {
-    /// A current or former digest of the tag.
-    pub digest: String,
+pub(crate) struct TransferQuery {
+    /// Name of the transfer
+    pub name: String,
 }

@@ -3,6 +3,10 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::api::types::secret_ref::SecretRef;
+use crate::api::types::settings::{
+    duration_text, object_settings, size_text, unless_empty, without_defaults,
+};
 use crate::model::running::RunningCache;
 use crate::model::upstream::TestStep;
 
@@ -86,57 +90,105 @@ pub struct Allowance {
     pub at_ms: u64,
 }
 
-/// Request body of `PUT /api/v1/upstreams/{name}`. Omitted fields are unchanged.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct UpstreamRequest {
-    /// The upstream registry, for example `docker.io` or `https://HOST:PORT`.
-    pub registry: Option<String>,
-    /// An alternative URL for upstream requests, for example `https://mirror.example.com`.
-    /// If empty, `registry` is used.
-    pub address: Option<String>,
-    pub prefix: Option<String>,
-    pub mirrors: Option<Vec<String>>,
-    /// The username for the upstream. If empty, requests are anonymous.
-    pub user: Option<String>,
-    pub password: Option<String>,
-    pub allow: Option<Vec<String>>,
-    /// How long a cached tag is served before it is revalidated; 0 selects the default for the tag's format.
-    pub tag_age_seconds: Option<u64>,
-    /// Require authentication for cache misses. Defaults to true if the upstream has credentials.
-    pub needs_login: Option<bool>,
-    pub open: Option<bool>,
-    /// Cached images that are not pulled for this long are evicted; 0 keeps them indefinitely.
-    pub keep_seconds: Option<u64>,
-    /// The cache size limit; 0 means unlimited.
-    pub max_bytes: Option<u64>,
-    /// A CA certificate to trust, in PEM format.
-    pub ca: Option<String>,
-    /// Replaces the entire list of pinned images.
-    pub pins: Option<Vec<UpstreamPin>>,
-    /// Obtain and renew passwords through the Amazon ECR API. `user` and `password` are then an AWS access key; without
-    /// them, each node uses its own AWS identity. Changing this setting removes the stored login.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub ecr: Option<bool>,
-    /// The AWS region. If empty, it is derived from the registry's host name.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub ecr_region: Option<String>,
-    /// The URL of the ECR API. If empty, the region's public endpoint is used.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub ecr_endpoint: Option<String>,
-    /// Cache the images that reporting clusters run. With credentials, this implies `needs_login`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub cache_running: Option<bool>,
-    /// The platforms to cache of those images. If empty, linux/amd64 and linux/arm64.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub platforms: Option<Vec<String>>,
+object_settings! {
+    /// An upstream registry of the pull-through cache.
+    #[schemars(extend("required" = ["registry"]))]
+    pub(crate) struct UpstreamSpec;
+
+    /// Request body of `PUT /api/v1/upstreams/{name}`. Omitted fields are unchanged.
+    #[schemars(transform = without_defaults(&[
+        "ecr", "ecr_region", "ecr_endpoint", "cache_running", "platforms", "token_hosts", "acr",
+    ]))]
+    pub(crate) struct UpstreamRequest;
+
+    /// The registry name used in image references, such as `docker.io`.
+    registry: String => {
+        /// The upstream registry, for example `docker.io` or `https://HOST:PORT`.
+        registry
+    },
+    /// The URL to fetch images from, such as a mirror. Defaults to the address of `registry`.
+    address: Option<String> => {
+        /// An alternative URL for upstream requests, for example `https://mirror.example.com`.
+        /// If empty, `registry` is used.
+        address: String = unless_empty
+    },
+    /// The local prefix of cached images. Defaults to the upstream's name.
+    prefix: Option<String> => { prefix },
+    /// Host names under which this registry acts as a mirror of the upstream.
+    mirrors: Vec<String> => { mirrors },
+    user: String => {
+        /// The username for the upstream. If empty, requests are anonymous.
+        user
+    },
+    password: Option<SecretRef>,
     /// The token servers in other domains that may receive the credentials, as `HOST[:PORT]`.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub token_hosts: Option<Vec<String>>,
-    /// Log in to Azure Container Registry with each node's Azure workload identity. Changing this setting removes
-    /// the stored login.
-    #[serde(skip_serializing_if = "Option::is_none")]
-    pub acr: Option<bool>,
+    token_hosts: Vec<String>,
+    /// Patterns of the repositories that may be cached. If empty, all are allowed.
+    allow: Vec<String> => { allow },
+    /// How long a cached tag is served before it is checked again, such as `10m`. By default, every pull checks it.
+    tag_age: Option<String> => {
+        /// How long a cached tag is served before it is revalidated; 0 selects the default for the tag's format.
+        tag_age_seconds: u64 = duration_text
+    },
+    /// Require authentication for cache misses. Defaults to true if the upstream has credentials.
+    #[schemars(with = "bool")]
+    needs_login: Option<bool> => {
+        /// Require authentication for cache misses. Defaults to true if the upstream has credentials.
+        needs_login
+    },
+    /// Accept pushes to the cached repositories, for use during a migration.
+    open: bool => { open },
+    /// Evict images that are not pulled for this long, such as `30d`.
+    keep: Option<String> => {
+        /// Cached images that are not pulled for this long are evicted; 0 keeps them indefinitely.
+        keep_seconds: u64 = duration_text
+    },
+    /// The cache size limit, such as `200GiB`.
+    max_size: Option<String> => {
+        /// The cache size limit; 0 means unlimited.
+        max_bytes: u64 = size_text
+    },
+    /// A CA certificate to trust, in PEM format.
+    ca: String,
+    /// Cache the images that reporting clusters run. With credentials, this implies `needs_login`.
+    cache_running: bool,
+    /// The platforms to cache of those images. Defaults to linux/amd64 and linux/arm64.
+    platforms: Vec<String> => {
+        /// The platforms to cache of those images. If empty, linux/amd64 and linux/arm64.
+        platforms
+    },
+    pins: Vec<UpstreamPin> => {
+        /// Replaces the entire list of pinned images.
+        pins
+    },
+    /// Renew Amazon ECR passwords automatically, using each node's AWS identity. To use an AWS access
+    /// key instead, set `user` to its ID and `password` to its secret.
+    ecr: bool => {
+        /// Obtain and renew passwords through the Amazon ECR API. `user` and `password` are then an AWS access key; without
+        /// them, each node uses its own AWS identity. Changing this setting removes the stored login.
+        ecr
+    },
+    ecr_region: String => {
+        /// The AWS region. If empty, it is derived from the registry's host name.
+        ecr_region
+    },
+    ecr_endpoint: String => {
+        /// The URL of the ECR API. If empty, the region's public endpoint is used.
+        ecr_endpoint
+    },
+    /// Log in to Azure Container Registry with each node's Azure workload identity.
+    acr: bool => {
+        /// Log in to Azure Container Registry with each node's Azure workload identity. Changing this setting removes
+        /// the stored login.
+        acr
+    },
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct UpstreamTestQuery {
+    /// The image to test. Defaults to a cached one
+    pub image: Option<String>,
 }
 
 /// Response of `POST /api/v1/upstreams/{name}/test`.

@@ -3,6 +3,9 @@
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::api::types::secret_ref::SecretRef;
+use crate::api::types::settings::object_settings;
+
 /// Response of `GET /api/v1/webhooks`.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct Webhooks {
@@ -52,22 +55,41 @@ pub struct WebhookTrouble {
     pub at_ms: u64,
 }
 
-/// Request body of `PUT /api/v1/webhooks/{name}`. Omitted fields are unchanged. If `url` changes to another scheme,
-/// host or port, a stored `secret` or `authorization` must be supplied again or cleared.
-#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
-#[serde(deny_unknown_fields, default)]
-pub struct WebhookRequest {
-    pub url: Option<String>,
-    pub prefix: Option<String>,
-    pub events: Option<Vec<String>>,
-    pub format: Option<String>,
-    pub registry: Option<String>,
-    /// The key used to sign each payload in the `X-Signature` header. If empty, payloads are not signed.
-    pub secret: Option<String>,
-    /// Value of the `Authorization` header, sent verbatim. If empty, the header is not sent.
-    pub authorization: Option<String>,
+object_settings! {
+    /// A webhook.
+    #[schemars(extend("oneOf" = [{"required": ["url"]}, {"required": ["secret_url"]}]))]
+    pub(crate) struct WebhookSpec;
+
+    /// Request body of `PUT /api/v1/webhooks/{name}`. Omitted fields are unchanged. If `url` changes to another scheme,
+    /// host or port, a stored `secret` or `authorization` must be supplied again or cleared.
+    pub(crate) struct WebhookRequest;
+
+    url: String,
+    /// The webhook URL as a secret. Use instead of `url` if the URL contains a token.
+    secret_url: Option<SecretRef> => {},
+    /// The prefix of the repositories whose events are delivered. Defaults to `*`.
+    prefix: Option<String> => { prefix },
+    /// The events to deliver: `push`, `delete`, `whole` (a region has a complete replica) or `pullable`
+    /// (a pushed tag has passed the pull policies). Defaults to `push` and `delete`, and also `whole` for `cloudevents`
+    /// and for a webhook that got it by default from an earlier release.
+    events: Vec<String> => { events },
+    /// The payload format: `harbor` (default), `distribution` or `cloudevents`.
+    format: Option<String> => { format },
+    /// The registry URL used in payloads. If omitted, an existing webhook keeps its value, and a new
+    /// webhook uses the URL that `apply` connects to.
+    registry: Option<String> => { registry },
+    /// The HMAC key that signs each payload.
+    secret: Option<SecretRef> => {
+        /// The key used to sign each payload in the `X-Signature` header. If empty, payloads are not signed.
+        secret
+    },
+    /// The value of the `Authorization` header.
+    authorization: Option<SecretRef> => {
+        /// Value of the `Authorization` header, sent verbatim. If empty, the header is not sent.
+        authorization
+    },
     /// A CA certificate to trust, in PEM format.
-    pub ca: Option<String>,
+    ca: String,
 }
 
 /// Request body of `POST /api/v1/webhooks/{name}/replay`.

@@ -1,14 +1,12 @@
 //! `roadstead ci`: manages CI identities, which let CI jobs log in with their own OIDC tokens.
-//!
-//! `Made` is the API's response to an account change: the name, and any generated secret.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use crate::api::types::{Ci, Made, NewAccount};
+use crate::api::types::{Ci, NewAccount};
 use crate::cli::accounts::arguments::{GRANTS_HELP, LimitArgs, NewAccountArgs};
-use crate::cli::accounts::session::{Session, account_path, new_account};
+use crate::cli::accounts::session::{Session, new_account};
 use crate::cli::connection::Connection;
 use crate::cli::input;
 use crate::cli::output::{self, Format};
@@ -86,13 +84,10 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             };
             let mut body = new_account("ci", new, rest);
             body.session_seconds = length.map(|length| length.as_secs());
-            let path = account_path(&name)?;
             let message = format!(
                 "Jobs of {name} can now log in as user oidc with their token as the password."
             );
-            session.put::<Made>(&path, &body, &message).await?;
-            session.note_expiry(&name, &body);
-            Ok(())
+            session.add(&name, body, &message).await
         }
         Command::Limit(args) => session.limit(args).await,
         Command::List => session.list("ci").await,

@@ -2,11 +2,12 @@
 //!
 //! A grant gives permissions on the repositories that match a pattern, as in `acme/*:pull,push`.
 
-use reqwest::Method;
-
-use crate::api::types::{Changed, Groups, NewGroup};
+use crate::api::endpoints::{
+    AddGroupMember, CreateGroup, DeleteGroup, ListGroups, RemoveGroupMember,
+};
+use crate::api::types::{Groups, NewGroup};
 use crate::cli::accounts::arguments::{GRANTS_HELP, GrantArgs};
-use crate::cli::accounts::session::{EMPTY_LIST, Session, path_segment, permanent_grant};
+use crate::cli::accounts::session::{EMPTY_LIST, Grantee, Session, path_segment, permanent_grant};
 use crate::cli::connection::Connection;
 use crate::cli::login::grants;
 use crate::cli::output;
@@ -78,31 +79,36 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             let body = NewGroup {
                 grants: grants.into_iter().map(permanent_grant).collect(),
             };
-            let path = group_path(&name)?;
+            let name = path_segment(&name)?;
             let message = format!(
                 "Group {name} was created. Add users with: roadstead group join {name} USER"
             );
-            session.put::<Changed>(&path, &body, &message).await
+            session.change(CreateGroup { name, body }, &message).await
         }
         Command::List => {
-            let list: Groups = session.get("/api/v1/groups").await?;
+            let list = session.send(ListGroups {}).await?;
             format.show(&list, render)
         }
         Command::Remove { name } => {
             let message = format!("Group {name} was deleted.");
-            session
-                .change(Method::DELETE, &group_path(&name)?, &message)
-                .await
+            let name = path_segment(&name)?;
+            session.change(DeleteGroup { name }, &message).await
         }
         Command::Join { group, member } => {
             let message = format!("Added {member} to group {group}.");
-            let path = member_path(&group, &member)?;
-            session.change(Method::PUT, &path, &message).await
+            let request = AddGroupMember {
+                name: path_segment(&group)?,
+                account: path_segment(&member)?,
+            };
+            session.change(request, &message).await
         }
         Command::Leave { group, member } => {
-            let path = member_path(&group, &member)?;
+            let request = RemoveGroupMember {
+                name: path_segment(&group)?,
+                account: path_segment(&member)?,
+            };
             let was_member = is_member(&session, &group, &member).await?;
-            let changed: Changed = session.send(Method::DELETE, &path, &()).await?;
+            let changed = session.send(request).await?;
             // The removal has succeeded, even if its result cannot be read.
             let message = match (was_member, is_member(&session, &group, &member).await) {
                 (Some(false), _) => {
@@ -116,33 +122,20 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             session.show(&changed, &message)
         }
         Command::Grant(grant) => {
-            let list: Groups = session.get("/api/v1/groups").await?;
+            let list = session.send(ListGroups {}).await?;
             let group = list.groups.iter().find(|group| group.name == grant.name);
             let before = group.map_or(&[][..], |group| &group.grants);
-            session
-                .grant(&group_path(&grant.name)?, &grant, before)
-                .await
+            session.grant(Grantee::Group, &grant, before).await
         }
-        Command::Ungrant { name, pattern } => {
-            session.revoke(&group_path(&name)?, &name, &pattern).await
-        }
+        Command::Ungrant { name, pattern } => session.revoke(Grantee::Group, &name, &pattern).await,
     }
 }
 
 /// Returns whether `member` belongs to `group`, or `None` if the caller cannot see the group.
 async fn is_member(session: &Session, group: &str, member: &str) -> Result<Option<bool>, Failure> {
-    let list: Groups = session.get("/api/v1/groups").await?;
+    let list = session.send(ListGroups {}).await?;
     let group = list.groups.iter().find(|other| other.name == group);
     Ok(group.map(|group| group.members.iter().any(|other| other == member)))
-}
-
-fn group_path(name: &str) -> Result<String, Failure> {
-    Ok(format!("/api/v1/groups/{}", path_segment(name)?))
-}
-
-fn member_path(group: &str, member: &str) -> Result<String, Failure> {
-    let (path, member) = (group_path(group)?, path_segment(member)?);
-    Ok(format!("{path}/members/{member}"))
 }
 
 fn render(list: &Groups) -> String {

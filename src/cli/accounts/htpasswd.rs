@@ -5,12 +5,11 @@
 use std::collections::HashMap;
 use std::path::Path;
 
-use reqwest::Method;
-
-use crate::api::types::{Accounts, Made, NewAccount};
+use crate::api::endpoints::{CreateAccount, ListAccounts};
+use crate::api::types::NewAccount;
 use crate::auth::is_bcrypt;
 use crate::cli::accounts::arguments::NewAccountArgs;
-use crate::cli::accounts::session::{Session, account_path, new_account};
+use crate::cli::accounts::session::{Session, new_account, path_segment};
 use crate::cli::{input, output};
 use crate::client::Failure;
 
@@ -71,10 +70,9 @@ fn parse_users(text: &str) -> Vec<HtpasswdEntry> {
     users
 }
 
-async fn create_user(session: &Session, name: &str, body: &NewAccount) -> Result<(), Failure> {
-    // `Made` is the API's response to an account change: the name, and any generated secret.
-    let result: Result<Made, Failure> = session.send(Method::PUT, &account_path(name)?, body).await;
-    result.map(drop)
+async fn create_user(session: &Session, name: &str, body: NewAccount) -> Result<(), Failure> {
+    let name = path_segment(name)?;
+    session.send(CreateAccount { name, body }).await.map(drop)
 }
 
 /// Imports the users in `file` and prints the status of each.
@@ -94,7 +92,7 @@ pub async fn import(
             "specify a file created by `htpasswd`",
         ));
     }
-    let existing: Accounts = session.get("/api/v1/accounts").await?;
+    let existing = session.send(ListAccounts {}).await?;
     for user in users.iter_mut().filter(|user| user.state == STATUS_NEW) {
         let mut accounts = existing.accounts.iter();
         if accounts.any(|it| it.name == user.name) {
@@ -105,7 +103,7 @@ pub async fn import(
                 ..NewAccount::default()
             };
             let body = new_account("user", account_args.clone(), rest);
-            user.state = match create_user(session, &user.name, &body).await {
+            user.state = match create_user(session, &user.name, body).await {
                 Ok(()) => "imported with the existing password".to_owned(),
                 Err(failure) => format!("skipped: {}", failure.body().error.message),
             };

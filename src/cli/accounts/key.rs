@@ -1,10 +1,8 @@
 //! `roadstead access-key`: manages access keys, which authenticate as a user in place of the password.
 
-use reqwest::Method;
-
 use crate::api::types::NewAccount;
 use crate::cli::accounts::arguments::{GRANTS_HELP, LimitArgs, NewAccountArgs, RotateArgs};
-use crate::cli::accounts::session::{Session, account_path, new_account};
+use crate::cli::accounts::session::{Session, new_account};
 use crate::cli::connection::Connection;
 use crate::cli::output::Format;
 use crate::client::Failure;
@@ -66,11 +64,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
                 ..NewAccount::default()
             };
             let body = new_account("key", new, rest);
-            session
-                .issue_secret(Method::PUT, &account_path(&name)?, &body, docker_config)
-                .await?;
-            session.note_expiry(&name, &body);
-            Ok(())
+            session.add_with_secret(&name, body, docker_config).await
         }
         Command::Rotate(rotate) => session.rotate("key", &rotate).await,
         Command::Limit(args) => session.limit(args).await,

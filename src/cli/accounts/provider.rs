@@ -7,10 +7,11 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use reqwest::Method;
-
+use crate::api::endpoints::{
+    DeleteProvider, LimitAccount, ListProviders, PutProvider, TestProvider,
+};
 use crate::api::types::{
-    AccountNetworks, Changed, LdapRequest, Provider, ProviderRequest, ProviderTest, Providers,
+    AccountNetworks, ConsentQuery, LdapRequest, Provider, ProviderRequest, ProviderTest, Providers,
 };
 use crate::cli::accounts::ci::parse_claims;
 use crate::cli::accounts::session::{Session, path_segment};
@@ -228,24 +229,21 @@ impl ProviderArgs {
     }
 }
 
-fn provider_path(name: &str) -> Result<String, Failure> {
-    Ok(format!("/api/v1/providers/{}", path_segment(name)?))
-}
-
 pub async fn run(command: Command, connection: Connection, format: Format) -> Result<(), Failure> {
     let session = Session::open(connection, format)?;
     match command {
         Command::Add { name, settings } => {
-            let path = provider_path(&name)?;
-            let request = settings.into_request()?;
-            let list: Providers = session.get("/api/v1/providers").await?;
+            let name = path_segment(&name)?;
+            let body = settings.into_request()?;
+            let list = session.send(ListProviders {}).await?;
             let before = list.providers.iter().find(|provider| provider.name == name);
-            let added: Provider = session.send(Method::PUT, &path, &request).await?;
+            let request = PutProvider {
+                name: name.clone(),
+                body,
+            };
+            let added = session.send(request).await?.value;
             // The provider is saved even if it is unreachable, so a failed test is not an error.
-            let test = session
-                .send(Method::POST, &format!("{path}/test"), &())
-                .await;
-            let test_result: Option<ProviderTest> = test.ok();
+            let test_result = session.send(TestProvider { name }).await.ok();
             session.show_with(&added, |added| match &test_result {
                 Some(test_result) => {
                     render_added(added, test_result) + &render_effect(before, added)
@@ -254,28 +252,28 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             })
         }
         Command::Limit { name, from } => {
-            let path = format!(
-                "/api/v1/accounts/provider:{}/networks",
-                path_segment(&name)?
-            );
+            let account = format!("provider:{}", path_segment(&name)?);
             let message = format!(
                 "The users of {name} may now connect from: {}.",
                 from.join(", ")
             );
-            session
-                .put::<Changed>(&path, &AccountNetworks { from }, &message)
-                .await
+            let request = LimitAccount {
+                name: account,
+                query: ConsentQuery { consent: false },
+                body: AccountNetworks { from },
+            };
+            session.show(&session.send(request).await?.value, &message)
         }
         Command::List => {
-            let list: Providers = session.get("/api/v1/providers").await?;
+            let list = session.send(ListProviders {}).await?;
             session.show_with(&list, |list| match list.providers.as_slice() {
                 [] => "no identity providers, so users log in with passwords only; to add one, see `roadstead sso add --help`\n".to_owned(),
                 _ => render(list),
             })
         }
         Command::Test { name } => {
-            let path = format!("{}/test", provider_path(&name)?);
-            let test_result: ProviderTest = session.send(Method::POST, &path, &()).await?;
+            let name = path_segment(&name)?;
+            let test_result = session.send(TestProvider { name }).await?;
             session.show_with(&test_result, render_test)?;
             match test_result.why {
                 None => Ok(()),
@@ -287,9 +285,8 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
         }
         Command::Remove { name } => {
             let message = format!("Identity provider {name} was removed.");
-            session
-                .change(Method::DELETE, &provider_path(&name)?, &message)
-                .await
+            let name = path_segment(&name)?;
+            session.change(DeleteProvider { name }, &message).await
         }
     }
 }

@@ -4,17 +4,20 @@
 //! to use in a URL path.
 //!
 //! A grant gives permissions on the repositories that match a pattern, as in `acme/*:pull,push`.
-//! `Made` is the API's response to an account change: the name, and any generated secret. `Changed`
-//! is the response to other changes.
+//! `Made` is the API's response to an account change: the name, and any generated secret.
 
 use std::time::Duration;
 
-use reqwest::Method;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
+use crate::api::endpoints::{
+    CreateAccount, DeleteAccount, GetAccount, GrantToAccount, GrantToGroup, LimitAccount,
+    ListAccounts, RevokeFromAccount, RevokeFromGroup, RotateSecret,
+};
 use crate::api::types::{
-    self, Account, AccountNetworks, Accounts, Changed, GrantOf, Made, NewAccount, Rotation,
+    self, Account, AccountNetworks, Accounts, ConsentQuery, GrantOf, Made, NewAccount,
+    RevocationQuery, Rotation,
 };
 use crate::cli::accounts::arguments::{GrantArgs, LimitArgs, NewAccountArgs, RotateArgs};
 use crate::cli::connection::{Connection, docker_config};
@@ -23,10 +26,18 @@ use crate::cli::output;
 use crate::cli::output::Format;
 use crate::client::{Client, Failure};
 use crate::model::access::{Grant, Rights};
+use crate::model::endpoint::Endpoint;
 use crate::util::clock::wall_ms;
 
 /// The output of a list command that has no rows.
 pub const EMPTY_LIST: &str = "No entries found.\n";
+
+/// The kind of owner of a grant.
+#[derive(Clone, Copy)]
+pub enum Grantee {
+    Account,
+    Group,
+}
 
 /// An admin API client and the output format of the current command.
 pub struct Session {
@@ -44,35 +55,19 @@ impl Session {
         })
     }
 
-    pub async fn get<T: DeserializeOwned>(&self, path: &str) -> Result<T, Failure> {
-        self.client.get(path).await
+    pub async fn send<E>(&self, request: E) -> Result<E::Response, Failure>
+    where
+        E: Endpoint<Response: DeserializeOwned>,
+    {
+        self.client.send(request).await
     }
 
-    /// Sends a request without a body, and prints `message` if it succeeds.
-    pub async fn change(&self, method: Method, path: &str, message: &str) -> Result<(), Failure> {
-        let changed: Changed = self.client.call(method, path).await?;
-        self.show(&changed, message)
-    }
-
-    /// Sends a request with a JSON body and returns the decoded response.
-    pub async fn send<T: DeserializeOwned>(
-        &self,
-        method: Method,
-        path: &str,
-        body: &impl Serialize,
-    ) -> Result<T, Failure> {
-        self.client.send(method, path, body).await
-    }
-
-    /// Sends a `PUT` request whose response is a `T`, and prints `message` if it succeeds.
-    pub async fn put<T: DeserializeOwned + Serialize>(
-        &self,
-        path: &str,
-        body: &impl Serialize,
-        message: &str,
-    ) -> Result<(), Failure> {
-        let response: T = self.send(Method::PUT, path, body).await?;
-        self.show(&response, message)
+    /// Sends `request`, and prints `message` if it succeeds.
+    pub async fn change<E>(&self, request: E, message: &str) -> Result<(), Failure>
+    where
+        E: Endpoint<Response: DeserializeOwned + Serialize>,
+    {
+        self.show(&self.send(request).await?, message)
     }
 
     /// Prints the response in JSON mode, and `message` otherwise.
@@ -89,20 +84,18 @@ impl Session {
         self.format.show(response, render)
     }
 
-    /// Sends a request that generates a secret, and prints the secret, which is shown only once.
+    /// Awaits a request that generates a secret, and prints the secret, which is shown only once.
     ///
     /// If `docker_config` is set, prints only a Docker `config.json`, so that stdout can be
     /// redirected to a file.
-    pub async fn issue_secret(
+    async fn issue_secret(
         &self,
-        method: Method,
-        path: &str,
-        body: &impl Serialize,
+        request: impl Future<Output = Result<Made, Failure>>,
         docker_config: bool,
     ) -> Result<(), Failure> {
         let registries = docker_config.then(|| self.connection.registries());
         let registries = registries.transpose()?;
-        let response: Made = self.send(method, path, body).await?;
+        let response = request.await?;
         let secret = response.secret.clone().unwrap_or_default();
         if let Some(registries) = registries {
             let config = docker_config::build_config(&registries, &response.name, &secret.into());
@@ -115,10 +108,34 @@ impl Session {
         self.show(&response, &message)
     }
 
-    /// Says when the account that `body` has created expires.
-    pub fn note_expiry(&self, name: &str, body: &NewAccount) {
+    /// Creates an account that has no generated secret, and prints `message`.
+    pub async fn add(&self, name: &str, body: NewAccount, message: &str) -> Result<(), Failure> {
         let lifetime = body.expires_in_seconds.map(Duration::from_secs);
+        let request = CreateAccount {
+            name: path_segment(name)?,
+            body,
+        };
+        self.show(&self.send(request).await?.made, message)?;
         self.format.note_expiry(name, lifetime);
+        Ok(())
+    }
+
+    /// Creates a robot account or access key, and prints its secret.
+    pub async fn add_with_secret(
+        &self,
+        name: &str,
+        body: NewAccount,
+        docker_config: bool,
+    ) -> Result<(), Failure> {
+        let lifetime = body.expires_in_seconds.map(Duration::from_secs);
+        let request = CreateAccount {
+            name: path_segment(name)?,
+            body,
+        };
+        let made = async { Ok(self.send(request).await?.made) };
+        self.issue_secret(made, docker_config).await?;
+        self.format.note_expiry(name, lifetime);
+        Ok(())
     }
 
     /// Replaces the secret of a robot account or access key, and prints the new one.
@@ -129,8 +146,8 @@ impl Session {
             expires_in_seconds: seconds(args.expires),
             no_expiry: args.no_expiry,
         };
-        let path = format!("{}/rotate", account_path(&args.name)?);
-        self.issue_secret(Method::POST, &path, &body, args.docker_config)
+        let name = path_segment(&args.name)?;
+        self.issue_secret(self.send(RotateSecret { name, body }), args.docker_config)
             .await?;
         match args.keep_old.filter(|it| !it.is_zero()) {
             None => self.format.note("the old secret no longer works"),
@@ -153,13 +170,17 @@ impl Session {
             "any" => format!("Removed the network limit of {name}."),
             networks => format!("{name} can now be used only from {networks}."),
         };
-        let path = format!("{}/networks?consent={consent}", account_path(&name)?);
-        let before = self.client.find::<Account>(&account_path(&name)?).await?;
+        let name = path_segment(&name)?;
+        let before = self.client.find(GetAccount { name: name.clone() }).await?;
         let before = before
             .map(|it| it.from)
             .filter(|it| !it.is_empty() && *it != from);
-        self.put::<Changed>(&path, &AccountNetworks { from }, &message)
-            .await?;
+        let request = LimitAccount {
+            name,
+            query: ConsentQuery { consent },
+            body: AccountNetworks { from },
+        };
+        self.show(&self.send(request).await?.value, &message)?;
         if let Some(before) = before {
             self.format
                 .note(&format!("this replaces the limit to {}", before.join(", ")));
@@ -170,7 +191,12 @@ impl Session {
     /// Refuses to run the subcommand `verb` on an account of another kind than `kind`. All kinds share
     /// one namespace, and one set of routes.
     async fn check_kind(&self, kind: &str, name: &str, verb: &str) -> Result<(), Failure> {
-        match self.get::<Account>(&account_path(name)?).await {
+        match self
+            .send(GetAccount {
+                name: path_segment(name)?,
+            })
+            .await
+        {
             Ok(found) if found.kind != kind => {
                 let (expected, own_command) = noun_and_command(kind);
                 let (actual, command) = noun_and_command(&found.kind);
@@ -192,15 +218,16 @@ impl Session {
     /// Deletes an account of the given `kind`, and prints its name followed by `message`.
     pub async fn remove(&self, kind: &str, name: &str, message: &str) -> Result<(), Failure> {
         self.check_kind(kind, name, "remove").await?;
-        let path = account_path(name)?;
-        let response: Made = self.client.call(Method::DELETE, &path).await?;
-        self.show(&response, &format!("{name} {message}."))
+        let request = DeleteAccount {
+            name: path_segment(name)?,
+        };
+        self.change(request, &format!("{name} {message}.")).await
     }
 
-    /// Adds a grant to the account or group at the API path `path`, which has the grants `before`.
+    /// Adds a grant to an account or group that has the grants `before`.
     pub async fn grant(
         &self,
-        path: &str,
+        grantee: Grantee,
         grant: &GrantArgs,
         before: &[types::Grant],
     ) -> Result<(), Failure> {
@@ -208,8 +235,10 @@ impl Session {
             grant: grant.grant.clone(),
             expires_in_seconds: seconds(grant.expires),
         };
-        let query = if grant.consent { "?consent=true" } else { "" };
-        let path = format!("{path}/grants{query}");
+        let name = path_segment(&grant.name)?;
+        let query = ConsentQuery {
+            consent: grant.consent,
+        };
         let mut message = format!("Granted {} to {}", grant.grant, grant.name);
         message.extend(
             grant
@@ -222,7 +251,11 @@ impl Session {
                 .iter()
                 .map(|(old, _)| format!(". It replaces {old}")),
         );
-        self.put::<Changed>(&path, &body, &(message + ".")).await?;
+        let changed = match grantee {
+            Grantee::Account => self.send(GrantToAccount { name, query, body }).await?,
+            Grantee::Group => self.send(GrantToGroup { name, query, body }).await?,
+        };
+        self.show(&changed, &(message + "."))?;
         if let Some((_, Some(loss))) = replaced {
             output::eprint(&format!("warning: {loss}\n"));
         }
@@ -231,15 +264,16 @@ impl Session {
 
     /// Adds a grant to an account.
     pub async fn grant_to_account(&self, grant: &GrantArgs) -> Result<(), Failure> {
-        let path = account_path(&grant.name)?;
+        let name = path_segment(&grant.name)?;
         // The change itself reports an unknown account.
-        let before = self.client.find::<Account>(&path).await?;
+        let before = self.client.find(GetAccount { name }).await?;
         let before = before.map(|it| it.grants).unwrap_or_default();
-        self.grant(&path, grant, &before).await
+        self.grant(Grantee::Account, grant, &before).await
     }
 
-    /// Removes the grant for `pattern` from the account or group at the API path `path`.
-    pub async fn revoke(&self, path: &str, name: &str, pattern: &str) -> Result<(), Failure> {
+    /// Removes the grant for `pattern` from an account or group.
+    pub async fn revoke(&self, grantee: Grantee, name: &str, pattern: &str) -> Result<(), Failure> {
+        let name = path_segment(name)?;
         if let Some((pattern, _)) = pattern.split_once(':') {
             return Err(Failure::refused(
                 "a grant is removed as a whole, by its pattern",
@@ -249,18 +283,27 @@ impl Session {
                 ),
             ));
         }
-        let encoded: String = form_urlencoded::byte_serialize(pattern.as_bytes()).collect();
-        let path = format!("{path}/grants?pattern={encoded}");
+        let query = RevocationQuery {
+            pattern: pattern.to_owned(),
+        };
         let message = format!("Removed the grant for {pattern} from {name}.");
-        self.change(Method::DELETE, &path, &message).await
+        match grantee {
+            Grantee::Account => {
+                self.change(RevokeFromAccount { name, query }, &message)
+                    .await
+            }
+            Grantee::Group => self.change(RevokeFromGroup { name, query }, &message).await,
+        }
     }
 
     /// Removes a grant from a user, and names the groups that may still give the same access.
     pub async fn revoke_from_user(&self, name: &str, pattern: &str) -> Result<(), Failure> {
-        let path = account_path(name)?;
+        let request = GetAccount {
+            name: path_segment(name)?,
+        };
         // A failed lookup must not prevent the revocation.
-        let user = self.client.find::<Account>(&path).await;
-        let revoked = self.revoke(&path, name, pattern).await;
+        let user = self.client.find(request).await;
+        let revoked = self.revoke(Grantee::Account, name, pattern).await;
         if let Ok(Some(account)) = user
             && !account.groups.is_empty()
             && self.format == Format::Table
@@ -276,7 +319,7 @@ impl Session {
     /// Prints the accounts of one kind: `user`, `token` (robot account), `key` (access key) or `ci`
     /// (CI identity).
     pub async fn list(&self, kind: &str) -> Result<(), Failure> {
-        let mut list: Accounts = self.get("/api/v1/accounts").await?;
+        let mut list = self.send(ListAccounts {}).await?;
         list.accounts.retain(|row| row.kind == kind);
         self.format.show(&list, |list| render(list, kind))
     }
@@ -399,9 +442,4 @@ pub fn path_segment(name: &str) -> Result<String, Failure> {
             "use only a-z, A-Z, 0-9 and . _ @ + - $",
         ))
     }
-}
-
-/// Returns the API path of an account.
-pub fn account_path(name: &str) -> Result<String, Failure> {
-    Ok(format!("/api/v1/accounts/{}", path_segment(name)?))
 }

@@ -2,13 +2,12 @@
 
 use std::time::Duration;
 
-use reqwest::Method;
-
-use crate::api::types::{Changed, NewExpiry};
+use crate::api::endpoints::ExtendAccount;
+use crate::api::types::{ConsentQuery, NewExpiry};
 use crate::cli::accounts::arguments::{
     GRANTS_HELP, GrantArgs, LimitArgs, NewAccountArgs, RotateArgs,
 };
-use crate::cli::accounts::session::{Session, account_path, new_account};
+use crate::cli::accounts::session::{Grantee, Session, new_account, path_segment};
 use crate::cli::connection::Connection;
 use crate::cli::output::{self, Format};
 use crate::client::Failure;
@@ -88,11 +87,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             docker_config,
         } => {
             let body = new_account("token", new, Default::default());
-            session
-                .issue_secret(Method::PUT, &account_path(&name)?, &body, docker_config)
-                .await?;
-            session.note_expiry(&name, &body);
-            Ok(())
+            session.add_with_secret(&name, body, docker_config).await
         }
         Command::Rotate(rotate) => session.rotate("token", &rotate).await,
         Command::Extend {
@@ -100,15 +95,17 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             expires,
             consent,
         } => {
-            let path = format!("{}/expiry?consent={consent}", account_path(&name)?);
+            let name = path_segment(&name)?;
             let expires_in_seconds = expires.as_secs();
             let left = output::approximate_duration(expires_in_seconds);
             let message = format!(
                 "{name} now expires in {left}, at {}.",
                 output::date_after(expires)
             );
+            let query = ConsentQuery { consent };
+            let body = NewExpiry { expires_in_seconds };
             session
-                .put::<Changed>(&path, &NewExpiry { expires_in_seconds }, &message)
+                .change(ExtendAccount { name, query, body }, &message)
                 .await
         }
         Command::Limit(args) => session.limit(args).await,
@@ -124,7 +121,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
         }
         Command::Grant(grant) => session.grant_to_account(&grant).await,
         Command::Ungrant { name, pattern } => {
-            session.revoke(&account_path(&name)?, &name, &pattern).await
+            session.revoke(Grantee::Account, &name, &pattern).await
         }
     }
 }

@@ -1,18 +1,17 @@
 //! `roadstead user`: manages user accounts, their passwords, grants and identity provider links.
 //!
 //! A grant gives permissions on the repositories that match a pattern, as in `acme/*:pull,push`.
-//! `Made` is the API's response to an account change: the name, and any generated secret.
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
 
-use reqwest::Method;
 use secrecy::{ExposeSecret, SecretString};
 
-use crate::api::types::{Changed, Made, NewAccount, NewPassword, ProviderOfAccount};
+use crate::api::endpoints::{LinkAccount, SetPassword, UnlinkAccount};
+use crate::api::types::{NewAccount, NewPassword, ProviderOfAccount};
 use crate::cli::accounts::arguments::{GRANTS_HELP, GrantArgs, LimitArgs, NewAccountArgs};
 use crate::cli::accounts::htpasswd;
-use crate::cli::accounts::session::{Session, account_path, new_account};
+use crate::cli::accounts::session::{Session, new_account, path_segment};
 use crate::cli::connection::{Connection, password_from_stdin, prompt_password};
 use crate::cli::output::Format;
 use crate::client::Failure;
@@ -127,11 +126,8 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
                 ..NewAccount::default()
             };
             let body = new_account("user", new, rest);
-            let path = account_path(&name)?;
             let message = format!("User {name} was created and can log in to all regions.");
-            session.put::<Made>(&path, &body, &message).await?;
-            session.note_expiry(&name, &body);
-            Ok(())
+            session.add(&name, body, &message).await
         }
         Command::Import { file, new, dry_run } => {
             htpasswd::import(&session, &file, &new, dry_run).await?;
@@ -153,9 +149,9 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             let body = NewPassword {
                 password: password.expose_secret().to_owned(),
             };
-            let path = format!("{}/password", account_path(&name)?);
+            let name = path_segment(&name)?;
             let message = format!("Password changed for {name}.");
-            session.put::<Made>(&path, &body, &message).await
+            session.change(SetPassword { name, body }, &message).await
         }
         Command::Grant(grant) => session.grant_to_account(&grant).await,
         Command::Ungrant { name, pattern } => session.revoke_from_user(&name, &pattern).await,
@@ -170,14 +166,14 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
                     "The LDAP user {name} of {provider} gets this account at the next login."
                 ),
             };
-            let path = format!("{}/provider", account_path(&name)?);
+            let name = path_segment(&name)?;
             let body = ProviderOfAccount { provider, subject };
-            session.put::<Changed>(&path, &body, &message).await
+            session.change(LinkAccount { name, body }, &message).await
         }
         Command::Unlink { name } => {
-            let path = format!("{}/provider", account_path(&name)?);
+            let name = path_segment(&name)?;
             let message = format!("{name} was unlinked and can now log in only with a password.");
-            session.change(Method::DELETE, &path, &message).await
+            session.change(UnlinkAccount { name }, &message).await
         }
     }
 }

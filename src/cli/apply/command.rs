@@ -3,14 +3,11 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use reqwest::Method;
-use serde_json::Value;
-
+use crate::api::endpoints::{ApplyConfiguration, GetConfiguration, PlanConfiguration};
 use crate::api::types::{
     ConfigurationAction, ConfigurationChange, ConfigurationPlan, ConfigurationProblem,
-    ConfigurationRequest,
+    ConfigurationRequest, DumpQuery, FileContent, MAX_CONFIGURATION_BYTES,
 };
-use crate::api::types::{FileContent, MAX_CONFIGURATION_BYTES};
 use crate::cli::apply::coverage;
 use crate::cli::apply::file::File;
 use crate::cli::apply::yaml::to_yaml;
@@ -22,8 +19,6 @@ use crate::model::policy::Findings;
 use crate::util::input_file;
 use crate::util::terminal::escape_line;
 
-const CONFIGURATION_PATH: &str = "/api/v1/configuration";
-const PLAN_PATH: &str = "/api/v1/configuration/plan";
 /// Allows the server to hash the password of every declared user.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(600);
 /// The admin API's limit on a request body, less the size of a plan ID.
@@ -102,7 +97,8 @@ pub async fn apply(args: Args, client: Client, format: Format) -> Result<(), Fai
         return Err(invalid_file(&args.file, problem));
     }
     let client = client.with_timeout(REQUEST_TIMEOUT);
-    let mut plan: ConfigurationPlan = client.send(Method::POST, PLAN_PATH, &request).await?;
+    let body = request.clone();
+    let mut plan = client.send(PlanConfiguration { body }).await?;
     if !plan.problems.is_empty() {
         return Err(reject(&plan.problems));
     }
@@ -132,7 +128,7 @@ pub async fn apply(args: Args, client: Client, format: Format) -> Result<(), Fai
         return Ok(());
     }
     request.plan = Some(plan.id.clone());
-    let result = client.send::<ConfigurationPlan>(Method::POST, CONFIGURATION_PATH, &request);
+    let result = client.send(ApplyConfiguration { body: request });
     result.await.map_err(|failure| {
         if failure.is_refused() {
             return failure;
@@ -150,13 +146,14 @@ pub async fn apply(args: Args, client: Client, format: Format) -> Result<(), Fai
 }
 
 pub async fn dump(client: Client, format: Format) -> Result<(), Failure> {
-    let configuration: Value = client
-        .get(&format!(
-            "{CONFIGURATION_PATH}?ci=true&signers=true&blocks=true"
-        ))
-        .await?;
-    let yaml = to_yaml(&configuration).map_err(|error| Failure::failed("write YAML", &error))?;
-    format.show(&configuration, |_| format!("{DUMP_HEADER}{yaml}"))
+    let query = DumpQuery {
+        ci: true,
+        signers: true,
+        blocks: true,
+    };
+    let dump = client.send(GetConfiguration { query }).await?;
+    let yaml = to_yaml(dump.as_json()).map_err(|error| Failure::failed("write YAML", &error))?;
+    format.show(&dump, |_| format!("{DUMP_HEADER}{yaml}"))
 }
 
 fn render_change(change: &ConfigurationChange) -> Vec<String> {

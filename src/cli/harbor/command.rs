@@ -7,12 +7,12 @@
 use std::collections::BTreeMap;
 use std::path::PathBuf;
 
-use reqwest::Method;
 use serde_json::json;
 
-use crate::api::types::{
-    Accounts, Changed, GrantOf, Groups, Made, NewAccount, NewGroup, Policies, PolicyChange,
+use crate::api::endpoints::{
+    CreateAccount, CreateGroup, ListAccounts, ListGroups, ListPolicies, SetPolicy,
 };
+use crate::api::types::{GrantOf, NewAccount, NewGroup, PolicyValues};
 use crate::cli::connection::{RemoteRegistryArgs, normalize_server_url};
 use crate::cli::harbor::client::HarborClient;
 use crate::cli::harbor::replicate::ReplicateArgs;
@@ -130,9 +130,9 @@ pub async fn run(args: Args, client: Client, format: Format) -> Result<(), Failu
 
 /// Marks the steps whose account, group or policy already exists, so that local changes are kept.
 async fn skip_existing(client: &Client, steps: &mut [Step]) -> Result<(), Failure> {
-    let accounts: Accounts = client.get("/api/v1/accounts").await?;
-    let groups: Groups = client.get("/api/v1/groups").await?;
-    let policies: Policies = client.get("/api/v1/policies").await?;
+    let accounts = client.send(ListAccounts {}).await?;
+    let groups = client.send(ListGroups {}).await?;
+    let policies = client.send(ListPolicies {}).await?;
     for step in steps {
         let exists = match &step.change {
             Change::User { name, .. } => accounts
@@ -167,11 +167,9 @@ fn to_api_grants(grants: &[String]) -> Vec<GrantOf> {
 async fn apply_change(client: &Client, change: &Change) -> Result<(), Failure> {
     match change {
         Change::Policy { prefix, key, value } => {
-            let path = format!("/api/v1/policies/{prefix}");
-            let body = json!({*key: value});
-            client
-                .send::<PolicyChange>(Method::PUT, &path, &body)
-                .await?;
+            let prefix = prefix.clone();
+            let body = PolicyValues::from([(key.to_string(), json!(value))]);
+            client.send(SetPolicy { prefix, body }).await?;
         }
         Change::User {
             name,
@@ -186,16 +184,15 @@ async fn apply_change(client: &Client, change: &Change) -> Result<(), Failure> {
                 expires_in_seconds: *expires_in_seconds,
                 ..NewAccount::default()
             };
-            let path = format!("/api/v1/accounts/{name}");
-            // `Made` and `Changed` are the API's confirmations, which are not needed here.
-            client.send::<Made>(Method::PUT, &path, &body).await?;
+            let name = name.clone();
+            client.send(CreateAccount { name, body }).await?;
         }
         Change::Group { name, grants } => {
             let body = NewGroup {
                 grants: to_api_grants(grants),
             };
-            let path = format!("/api/v1/groups/{name}");
-            client.send::<Changed>(Method::PUT, &path, &body).await?;
+            let name = name.clone();
+            client.send(CreateGroup { name, body }).await?;
         }
         Change::Manual => {}
     }

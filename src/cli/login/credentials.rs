@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use secrecy::SecretString;
 
+use crate::api::endpoints::GetWhoAmI;
 use crate::api::types::WhoAmI;
 use crate::cli::connection::docker_config;
 use crate::cli::output::Format;
@@ -16,7 +17,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
 pub async fn who_am_i(client: Client) -> Result<WhoAmI, Failure> {
     client
         .with_timeout(REQUEST_TIMEOUT)
-        .get("/api/v1/whoami")
+        .send(GetWhoAmI {})
         .await
 }
 

@@ -5,11 +5,11 @@
 
 use std::time::Duration;
 
-use reqwest::Method;
 use secrecy::SecretString;
 use tokio::time::Instant;
 
-use crate::api::types::{DeviceAnswer, DeviceCode, DeviceRequest, DeviceState};
+use crate::api::endpoints::{PollDeviceSignIn, StartDeviceSignIn};
+use crate::api::types::{DeviceCode, DeviceRequest, DeviceState};
 use crate::cli::connection::Connection;
 use crate::cli::login::credentials::{store_credentials, who_am_i};
 use crate::cli::output;
@@ -30,24 +30,25 @@ pub async fn sign_in(
     format: Format,
 ) -> Result<Client, Failure> {
     let client = connection.open()?.with_credential(Credential::None).quiet();
-    let endpoint = |step: &str| {
-        let name: String = form_urlencoded::byte_serialize(provider.as_bytes()).collect();
-        format!("/api/v1/sign-in/{name}/{step}")
+    let provider: String = form_urlencoded::byte_serialize(provider.as_bytes()).collect();
+    let start = StartDeviceSignIn {
+        provider: provider.clone(),
     };
-    let code: DeviceCode = client.call(Method::POST, &endpoint("device")).await?;
+    let code = client.send(start).await?;
     print_instructions(&code);
     let deadline =
         Instant::now() + Duration::from_secs(code.expires_in_seconds.min(MAX_WAIT_SECONDS));
     let mut poll_interval = Duration::from_secs(code.interval_seconds.clamp(1, MAX_WAIT_SECONDS));
-    let request = DeviceRequest {
+    let body = DeviceRequest {
         device_code: code.device_code,
     };
     while Instant::now() < deadline {
         tokio::time::sleep(poll_interval).await;
-        let response: DeviceAnswer = match client
-            .send(Method::POST, &endpoint("token"), &request)
-            .await
-        {
+        let poll = PollDeviceSignIn {
+            provider: provider.clone(),
+            body: body.clone(),
+        };
+        let response = match client.send(poll).await {
             Ok(response) => response,
             Err(failure) if failure.is_refused() => return Err(failure),
             // The code stays valid while the registry or a proxy is unavailable.

@@ -1,6 +1,6 @@
 //! Makes the cluster of a login the default for later commands.
 
-use crate::api::types::RegistryAddresses;
+use crate::api::endpoints::ListAddresses;
 use crate::cli::connection::{
     Connection, DefaultCluster, docker_config, is_loopback, normalize_server_url,
 };
@@ -27,8 +27,7 @@ pub async fn after_login(
         return Ok(());
     }
     let ca = connection.ca()?;
-    let (mut published, missing) = match client.get::<RegistryAddresses>("/api/v1/addresses").await
-    {
+    let (mut published, missing) = match client.send(ListAddresses {}).await {
         Ok(found) if found.unreachable.is_empty() => (found.urls, None),
         Ok(found) => (
             found.urls,

@@ -15,9 +15,7 @@ use std::io::{BufWriter, Write};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use reqwest::Method;
-
-use crate::api::types::{UpstreamRemoved, Upstreams};
+use crate::api::endpoints::{DeleteUpstream, ListUpstreams};
 use crate::cli::output::Format;
 use crate::cli::transfer::import::ImportArgs;
 use crate::cli::transfer::location::Location;
@@ -28,7 +26,6 @@ use crate::net::remote::Login;
 use crate::transfer::{Counts, Source, Target, Transfer};
 use crate::util::durability::sync_parent;
 
-const UPSTREAMS_PATH: &str = "/api/v1/upstreams";
 /// The number of local-only tags shown in table output. JSON output lists all of them.
 const MAX_LISTED_TAGS: usize = 5;
 
@@ -153,7 +150,7 @@ impl Finish {
             write_proof(file, proof).map_err(|error| Failure::file("write", file, &error))?;
         }
         finished.only_here = local_only_tags(client, proof).await?;
-        let upstreams = match client.get::<Upstreams>(UPSTREAMS_PATH).await {
+        let upstreams = match client.send(ListUpstreams {}).await {
             // An account that may push but not list upstreams can still run the verification.
             Err(failure) if failure.is_refused() => Vec::new(),
             response => response?.upstreams,
@@ -171,9 +168,9 @@ impl Finish {
                     (upstream_user, _) => upstream_user.is_none(),
                 };
             if is_fully_imported && is_same_account && !options.dry_run {
-                let path = format!("{UPSTREAMS_PATH}/{}", upstream.name);
-                let removed: UpstreamRemoved = client.call(Method::DELETE, &path).await?;
-                finished.removed.push(removed.name);
+                let name = upstream.name;
+                let removed = client.send(DeleteUpstream { name }).await?;
+                finished.removed.push(removed.value.name);
             } else {
                 finished.still_open.push(upstream.name);
             }

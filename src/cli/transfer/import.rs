@@ -12,12 +12,14 @@ use crate::cli::output;
 use crate::cli::transfer::location::{Location, is_sync_list, parse_source, registry};
 use crate::cli::transfer::options::TransferOptions;
 use crate::client::{Client, Failure, Progress};
+use crate::net::probe;
 use crate::net::remote::{Login, Remote};
 use crate::transfer::{
     Counts, ImagePath, ImageSelector, NameFilter, Source, SyncPass, Target, Transfer,
     TransferError, read_list,
 };
 use crate::util::http_client::{self, SystemRoots};
+use crate::util::request_failure::RequestFailure;
 
 const TLS_PROBE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -55,19 +57,15 @@ fn check_source(source: Result<Source, TransferError>) -> Result<Source, Failure
 async fn supports_tls(address: &str, ca: &str) -> anyhow::Result<bool> {
     let http = http_client::external(ca.trim(), SystemRoots::Kept)?;
     let http = http.timeout(TLS_PROBE_TIMEOUT).build()?;
-    match http
-        .get(format!("{address}/v2/"))
-        .send()
-        .await
-        .map_err(anyhow::Error::new)
-    {
-        Ok(_) => Ok(true),
-        // The TLS error is nested in I/O errors, which hide its type from `source()`.
-        Err(error) if error.root_cause().to_string().contains("certificate") => {
-            anyhow::bail!("cannot verify {address}: {}", error.root_cause())
-        }
-        Err(_) => Ok(false),
+    let root_cause = |error: reqwest::Error| anyhow::Error::new(error).root_cause().to_string();
+    let Err(failure) = probe::connect(http.get(format!("{address}/v2/")), root_cause).await else {
+        return Ok(true);
+    };
+    let cause = failure.request_failure();
+    if cause.is_some_and(RequestFailure::is_invalid_certificate) {
+        anyhow::bail!("cannot verify {address}: {failure}");
     }
+    Ok(false)
 }
 
 /// Connects to a registry named in the sync list `file`. Credentials in the list take precedence

@@ -3,11 +3,14 @@
 use std::path::Path;
 use std::time::Duration;
 
-use reqwest::Method;
 use secrecy::ExposeSecret;
 
+use crate::api::endpoints::{
+    DeleteReplicationRule, GetReplicationRule, ListReplicationRules, PutReplicationRule,
+    RunReplicationRule,
+};
 use crate::api::types::{
-    Changed, ReplicationDirection, ReplicationRule, ReplicationRuleRequest, ReplicationRules,
+    ReplicationDirection, ReplicationRule, ReplicationRuleRequest, ReplicationRules,
 };
 use crate::cli::accounts::path_segment;
 use crate::cli::connection::RemoteRegistryArgs;
@@ -19,8 +22,6 @@ use crate::cli::{input, output};
 use crate::client::{Client, Failure};
 use crate::model::units;
 use crate::util::terminal::escape_line;
-
-const RULES_PATH: &str = "/api/v1/replication-rules";
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -179,20 +180,17 @@ impl Settings {
     }
 }
 
-fn path(name: &str) -> Result<String, Failure> {
-    Ok(format!("{RULES_PATH}/{}", path_segment(name)?))
-}
-
 pub async fn run(command: Command, client: Client, format: Format) -> Result<(), Failure> {
-    let rule: ReplicationRule = match command {
+    let rule = match command {
         Command::Add {
             name,
             direction,
             remote,
             settings,
         } => {
-            let path = path(&name)?;
-            if client.find::<ReplicationRule>(&path).await?.is_some() {
+            let name = path_segment(&name)?;
+            let lookup = GetReplicationRule { name: name.clone() };
+            if client.find(lookup).await?.is_some() {
                 return Err(Failure::refused(
                     format!("replication rule {name} already exists"),
                     format!("change it with `roadstead replication set {name}`"),
@@ -221,17 +219,23 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                 "export" => ReplicationDirection::Export,
                 _ => ReplicationDirection::Import,
             });
-            client.send(Method::PUT, &path, &request).await?
+            client
+                .send(PutReplicationRule {
+                    name,
+                    body: request,
+                })
+                .await?
         }
         Command::Set {
             name,
             remote,
             settings,
         } => {
-            let path = path(&name)?;
-            let old: ReplicationRule = client.get(&path).await?;
-            let request = settings.request(remote)?;
-            let new = client.send(Method::PUT, &path, &request).await?;
+            let name = path_segment(&name)?;
+            let lookup = GetReplicationRule { name: name.clone() };
+            let old = client.send(lookup).await?;
+            let body = settings.request(remote)?;
+            let new = client.send(PutReplicationRule { name, body }).await?;
             let settings = [
                 "remote",
                 "user",
@@ -246,20 +250,28 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             format.note_replaced(&old, &new, &settings);
             new
         }
-        Command::Show { name } => client.get(&path(&name)?).await?,
+        Command::Show { name } => {
+            let name = path_segment(&name)?;
+            client.send(GetReplicationRule { name }).await?
+        }
         Command::List => {
-            let rules: ReplicationRules = client.get(RULES_PATH).await?;
+            let rules = client.send(ListReplicationRules {}).await?;
             return format.show(&rules, render_list);
         }
         Command::Run { name } => {
-            let path = format!("{}/run", path(&name)?);
-            let changed: Changed = client.call(Method::POST, &path).await?;
+            let request = RunReplicationRule {
+                name: path_segment(&name)?,
+            };
+            let changed = client.send(request).await?;
             return format.show(&changed, |_| {
                 format!("requested a run; follow it with `roadstead replication show {name}`\n")
             });
         }
         Command::Remove { name } => {
-            let changed: Changed = client.call(Method::DELETE, &path(&name)?).await?;
+            let request = DeleteReplicationRule {
+                name: path_segment(&name)?,
+            };
+            let changed = client.send(request).await?;
             return format.show(&changed, |_| format!("removed replication rule {name}\n"));
         }
     };

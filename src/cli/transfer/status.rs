@@ -3,10 +3,10 @@
 
 use std::time::{Duration, Instant, SystemTime, UNIX_EPOCH};
 
-use reqwest::Method;
 use tokio_util::sync::CancellationToken;
 
-use crate::api::types::{NewTransfer, Transfer, TransferReport, Transfers};
+use crate::api::endpoints::{DismissTransfer, ListTransfers, ReportTransfer};
+use crate::api::types::{NewTransfer, Transfer, TransferQuery, TransferReport, Transfers};
 use crate::cli::output;
 use crate::cli::output::Format;
 use crate::cli::transfer::schedule::Schedule;
@@ -14,7 +14,6 @@ use crate::client::{Client, Failure};
 use crate::transfer::{Counts, FIRST_REPORT_DELAY, REPORT_INTERVAL};
 use crate::util::terminal::escape_line;
 
-const TRANSFERS_PATH: &str = "/api/v1/transfers";
 /// A running transfer that has not reported for this long is shown as stopped.
 const STALE_AFTER_MS: u64 = 90_000;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -48,13 +47,10 @@ impl<'a> StatusReporter<'a> {
             ..TransferReport::new(counts, elapsed, is_running, error.as_deref())
         };
         let name = self.name.clone();
-        let request = NewTransfer { name, report };
+        let body = NewTransfer { name, report };
         // Reporting is best effort and must not fail the transfer. Older clusters do not support
         // it.
-        let _: Result<Transfer, _> = self
-            .client
-            .send(Method::POST, TRANSFERS_PATH, &request)
-            .await;
+        let _ = self.client.send(ReportTransfer { body }).await;
     }
 
     /// Awaits `work`, reporting its progress periodically and its result at the end.
@@ -95,9 +91,10 @@ pub struct ListArgs {
 }
 
 async fn dismiss(name: &str, client: &Client, format: Format) -> Result<(), Failure> {
-    let encoded: String = form_urlencoded::byte_serialize(name.as_bytes()).collect();
-    let path = format!("{TRANSFERS_PATH}?name={encoded}");
-    let dismissed: Transfers = client.call(Method::DELETE, &path).await?;
+    let query = TransferQuery {
+        name: name.to_owned(),
+    };
+    let dismissed = client.send(DismissTransfer { query }).await?;
     if dismissed.transfers.is_empty() {
         return Err(Failure::refused(
             format!("no command has reported a transfer named {name:?}"),
@@ -112,7 +109,7 @@ pub async fn list(args: ListArgs, client: Client, format: Format) -> Result<(), 
     if let Some(name) = &args.dismiss {
         return dismiss(name, &client, format).await;
     }
-    let transfers: Transfers = client.get(TRANSFERS_PATH).await?;
+    let transfers = client.send(ListTransfers {}).await?;
     format.show(&transfers, |transfers| render(transfers, now_ms()))
 }
 

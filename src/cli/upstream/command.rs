@@ -6,18 +6,19 @@
 
 use std::time::Duration;
 
-use reqwest::Method;
 use secrecy::ExposeSecret;
 
-use crate::api::types::{
-    Upstream, UpstreamPin, UpstreamRemoved, UpstreamRequest, UpstreamTest, Upstreams,
+use crate::api::endpoints::{
+    DeleteUpstream, GetUpstream, ListUpstreams, PutUpstream, TestUpstream,
 };
+use crate::api::types::{Upstream, UpstreamPin, UpstreamRequest, UpstreamTestQuery};
 use crate::cli::connection::RemoteRegistryArgs;
 use crate::cli::output;
 use crate::cli::output::Format;
 use crate::cli::upstream::client_config::MirrorClient;
 use crate::cli::upstream::table::{render, render_added, render_test};
 use crate::client::{Client, Failure};
+use crate::util::request_failure::INVALID_CERTIFICATE_TEXT;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -194,11 +195,11 @@ impl Settings {
     }
 }
 
-/// Validates an upstream name and returns its API path.
-fn path(name: &str) -> Result<String, Failure> {
+/// Validates an upstream name and returns it.
+fn valid_name(name: &str) -> Result<String, Failure> {
     let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b"-_.".contains(&b);
     if !name.is_empty() && name.bytes().all(is_allowed) {
-        Ok(format!("/api/v1/upstreams/{name}"))
+        Ok(name.to_owned())
     } else {
         Err(Failure::refused(
             format!("invalid upstream name {name:?}"),
@@ -209,7 +210,7 @@ fn path(name: &str) -> Result<String, Failure> {
 
 /// Returns the upstream whose prefix contains `image`, and the image's name in that upstream.
 async fn find_upstream(client: &Client, image: &str) -> Result<(Upstream, String), Failure> {
-    let upstreams: Upstreams = client.get("/api/v1/upstreams").await?;
+    let upstreams = client.send(ListUpstreams {}).await?;
     let strip_prefix = |upstream: &Upstream| {
         if upstream.prefix.is_empty() {
             return Some(image.to_owned());
@@ -252,6 +253,12 @@ fn warn_about_allow(upstream: &Upstream) {
     }
 }
 
+/// Adds or updates the upstream `name`.
+async fn put(client: &Client, name: &str, body: UpstreamRequest) -> Result<Upstream, Failure> {
+    let name = valid_name(name)?;
+    Ok(client.send(PutUpstream { name, body }).await?.value)
+}
+
 /// Replaces the pinned images of the upstream `name`.
 async fn put_pins(
     client: &Client,
@@ -262,7 +269,7 @@ async fn put_pins(
         pins: Some(pins),
         ..UpstreamRequest::default()
     };
-    client.send(Method::PUT, &path(name)?, &request).await
+    put(client, name, request).await
 }
 
 pub async fn run(command: Command, client: Client, format: Format) -> Result<(), Failure> {
@@ -272,8 +279,12 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             registry,
             settings,
         } => {
-            let path = path(&name)?;
-            if client.find::<Upstream>(&path).await?.is_some() {
+            let name = valid_name(&name)?;
+            if client
+                .find(GetUpstream { name: name.clone() })
+                .await?
+                .is_some()
+            {
                 let next_step = format!("change it with `roadstead upstream set {name}`");
                 return Err(Failure::refused(
                     format!("upstream {name} already exists"),
@@ -281,11 +292,11 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                 ));
             }
             let request = settings.request(Some(registry))?;
-            let added: Upstream = client.send(Method::PUT, &path, &request).await?;
+            let added = put(&client, &name, request).await?;
             warn_about_allow(&added);
             // The upstream is added even if it is unreachable now.
-            let test_result: Result<UpstreamTest, _> =
-                client.call(Method::POST, &format!("{path}/test")).await;
+            let query = UpstreamTestQuery { image: None };
+            let test_result = client.send(TestUpstream { name, query }).await;
             let test_error = test_result.ok().and_then(|test_result| test_result.why);
             format.show(&added, |added| render_added(added, test_error.as_deref()))
         }
@@ -294,14 +305,15 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             registry,
             settings,
         } => {
-            let path = path(&name)?;
-            let old: Option<Upstream> = match registry {
+            let name = valid_name(&name)?;
+            let lookup = GetUpstream { name: name.clone() };
+            let old = match registry {
                 // Fail for an unknown upstream, which the `PUT` below would otherwise create.
-                None => Some(client.get(&path).await?),
-                Some(_) => client.find(&path).await?,
+                None => Some(client.send(lookup).await?),
+                Some(_) => client.find(lookup).await?,
             };
             let request = settings.request(registry)?;
-            let changed: Upstream = client.send(Method::PUT, &path, &request).await?;
+            let changed = put(&client, &name, request).await?;
             let settings = [
                 "registry",
                 "address",
@@ -317,7 +329,7 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             format.show(&changed, |changed| render(std::slice::from_ref(changed)))
         }
         Command::List => {
-            let upstreams: Upstreams = client.get("/api/v1/upstreams").await?;
+            let upstreams = client.send(ListUpstreams {}).await?;
             format.show(&upstreams, |upstreams| {
                 match upstreams.upstreams.as_slice() {
                     [] => "no upstreams are configured; to add one: roadstead upstream add hub \
@@ -328,7 +340,8 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             })
         }
         Command::Remove { name } => {
-            let removed: UpstreamRemoved = client.call(Method::DELETE, &path(&name)?).await?;
+            let name = valid_name(&name)?;
+            let removed = client.send(DeleteUpstream { name }).await?.value;
             format.show(&removed, |removed| {
                 format!(
                     "Removed upstream {}. Its cached images stay, but incomplete ones can no \
@@ -371,15 +384,15 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             })
         }
         Command::Test { name, image } => {
-            let query = form_urlencoded::Serializer::new(String::new())
-                .extend_pairs(image.map(|image| ("image", image)))
-                .finish();
-            let path = format!("{}/test?{query}", path(&name)?);
-            let report: UpstreamTest = client.call(Method::POST, &path).await?;
+            let request = TestUpstream {
+                name: valid_name(&name)?,
+                query: UpstreamTestQuery { image },
+            };
+            let report = client.send(request).await?;
             format.show(&report, render_test)?;
             match report.why {
                 None => Ok(()),
-                Some(test_error) if test_error.contains("peer certificate") => {
+                Some(test_error) if test_error.contains(INVALID_CERTIFICATE_TEXT) => {
                     Err(Failure::refused(
                         test_error,
                         format!(
@@ -398,7 +411,8 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             name,
             enforce,
         } => {
-            let upstream: Upstream = client.get(&path(&name)?).await?;
+            let name = valid_name(&name)?;
+            let upstream = client.send(GetUpstream { name }).await?;
             kind.print(&client, &upstream, enforce).await
         }
     }
@@ -411,7 +425,7 @@ mod tests {
     #[test]
     fn rejects_invalid_upstream_names() {
         for bad in ["", "a/b", "A", "a?"] {
-            assert!(path(bad).is_err(), "{bad}");
+            assert!(valid_name(bad).is_err(), "{bad}");
         }
     }
 }

@@ -16,11 +16,12 @@ use crate::api::admin::accounts::records::{
     HINT, describe_grants, expiration_ms, invalid, kind_name, parse_grants, parse_kind,
 };
 use crate::api::admin::accounts::{consent, networks};
-use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, QueryParams, Route};
+use crate::api::admin::call::{Api, ApiError, ApiResult, Body, Caller, QueryParams, Route, route};
 use crate::api::admin::configuration::{ci_session, parse_ci_trust, validate_password};
+use crate::api::endpoints;
 use crate::api::types;
 use crate::api::types::{
-    Accounts, Changed, Ci, CreatedAccount, Made, NewAccount, NewExpiry, NewPassword,
+    Accounts, Changed, Ci, ConsentQuery, CreatedAccount, Made, NewAccount, NewExpiry, NewPassword,
     ProviderOfAccount, Rotation,
 };
 use crate::auth::{hash_password, is_imported_hash, new_secret, secret_hash};
@@ -32,70 +33,17 @@ use crate::state::query::View;
 use crate::state::query::accounts::Account;
 use crate::util::budget::Budget;
 
-const ACCOUNT_PATH: &str = "/api/v1/accounts/{name}";
-const PASSWORD_PATH: &str = "/api/v1/accounts/{name}/password";
-const ROTATE_PATH: &str = "/api/v1/accounts/{name}/rotate";
-const PROVIDER_PATH: &str = "/api/v1/accounts/{name}/provider";
-const NAME_DESCRIPTION: &str = "Account name";
-const EXAMPLE_NAME: &str = "robot";
-const MANAGE_ACCOUNT: Access = Access::Custom(
-    "Users can manage their own access keys. A robot account requires the admin permission on all \
-     of its repositories. Other accounts require `*:admin`.",
-);
-const SET_PASSWORD: Access =
-    Access::Custom("Requires the `*:admin` permission, unless users change their own password.");
-
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get("/api/v1/accounts", list, Access::Authenticated)
-            .summary("List accounts")
-            .response::<Accounts>(),
-        Route::get(ACCOUNT_PATH, show, Access::Authenticated)
-            .summary("Get an account")
-            .response::<types::Account>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .errors(&[404]),
-        Route::put(ACCOUNT_PATH, create, MANAGE_ACCOUNT)
-            .summary("Create an account")
-            .response::<CreatedAccount>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .body::<NewAccount>()
-            .errors(&[409]),
-        Route::delete(ACCOUNT_PATH, remove, MANAGE_ACCOUNT)
-            .summary("Delete an account")
-            .response::<Made>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .errors(&[404]),
-        Route::put(PASSWORD_PATH, set_password, SET_PASSWORD)
-            .summary("Set a user's password")
-            .response::<Made>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .body::<NewPassword>()
-            .errors(&[404]),
-        Route::put(PROVIDER_PATH, link, Access::GlobalAdmin("user-link"))
-            .summary("Link an account to a user of an identity provider")
-            .response::<Changed>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .body::<ProviderOfAccount>()
-            .errors(&[404, 409]),
-        Route::delete(PROVIDER_PATH, unlink, Access::GlobalAdmin("user-link"))
-            .summary("Unlink an account from its identity provider")
-            .response::<Changed>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .errors(&[404, 409]),
-        Route::put("/api/v1/accounts/{name}/expiry", extend, MANAGE_ACCOUNT)
-            .summary("Postpone the expiry of a robot account")
-            .response::<Changed>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .query_param("consent", consent::DESCRIPTION)
-            .body::<NewExpiry>()
-            .errors(&[404, 409]),
-        Route::post(ROTATE_PATH, rotate, MANAGE_ACCOUNT)
-            .summary("Rotate an account's secret")
-            .response::<Made>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .body::<Rotation>()
-            .errors(&[404, 409]),
+        route::<endpoints::ListAccounts, _>(list),
+        route::<endpoints::GetAccount, _>(show),
+        route::<endpoints::CreateAccount, _>(create),
+        route::<endpoints::DeleteAccount, _>(remove),
+        route::<endpoints::SetPassword, _>(set_password),
+        route::<endpoints::LinkAccount, _>(link),
+        route::<endpoints::UnlinkAccount, _>(unlink),
+        route::<endpoints::ExtendAccount, _>(extend),
+        route::<endpoints::RotateSecret, _>(rotate),
     ]
 }
 
@@ -409,7 +357,7 @@ fn guard_renewal(api: &Api, caller: &Caller, name: &str, action: &str) -> Result
 
 async fn extend(
     State(api): State<Api>,
-    query: QueryParams<Vec<(String, String)>>,
+    query: QueryParams<ConsentQuery>,
     caller: Caller,
     Path(name): Path<String>,
     Body(request): Body<NewExpiry>,

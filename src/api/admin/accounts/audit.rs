@@ -9,45 +9,22 @@ use axum::extract::State;
 use axum::http::StatusCode;
 use futures_util::future::join_all;
 use jiff::Timestamp;
-use serde::Deserialize;
 
 use crate::api::admin::accounts::records::HINT;
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Caller, QueryParams, Route, parse_query,
+    Api, ApiError, ApiResult, Caller, QueryParams, Route, parse_query, route,
 };
-use crate::api::types::AuditLog;
+use crate::api::endpoints;
+use crate::api::types::{AuditLog, AuditLogQuery};
 use crate::audit::{Event, Outcome};
 use crate::auth::audit_query::AuditQuery;
 use crate::auth::audit_scope::AuditScope;
 use crate::model::topology::NodeId;
 
 const NODE_TIMEOUT: Duration = Duration::from_secs(10);
-const ACCESS: Access = Access::Custom(
-    "Requires the `*:admin` permission. If the `delegate` policy includes `audit`, a prefix \
-     administrator gets the entries about the prefix.",
-);
 
 pub fn routes() -> Vec<Route> {
-    vec![
-        Route::get("/api/v1/audit", read, ACCESS)
-            .summary("Get the merged audit logs of all nodes")
-            .response::<AuditLog>()
-            .query_param(
-                "since_seconds",
-                "Maximum age of the events, in seconds (default: one day)",
-            )
-            .query_param(
-                "all_nodes",
-                "`false` to get only the log of the node that serves the request",
-            ),
-    ]
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Options {
-    since_seconds: Option<u64>,
-    all_nodes: Option<bool>,
+    vec![route::<endpoints::GetAuditLog, _>(read)]
 }
 
 /// Returns the part of the log that the caller may read, or `None` for the whole log.
@@ -76,7 +53,7 @@ fn authorize(api: &Api, caller: &Caller) -> Result<Option<AuditScope>, ApiError>
 async fn read(
     State(api): State<Api>,
     caller: Caller,
-    options: QueryParams<Options>,
+    options: QueryParams<AuditLogQuery>,
 ) -> ApiResult<AuditLog> {
     let scope = authorize(&api, &caller)?;
     caller.confirm_permissions("audit-read").await?;
@@ -111,7 +88,7 @@ async fn read(
 
 async fn read_node(api: &Api, node: NodeId, query: &AuditQuery) -> anyhow::Result<Vec<Event>> {
     if node != api.metadata.identity().node() {
-        return Ok(api.peers.call_json(node, query, NODE_TIMEOUT).await?);
+        return Ok(query.run_on(&api.peers, node, NODE_TIMEOUT).await?);
     }
     let read = query.clone().run(api.login.audit().clone());
     Ok(tokio::time::timeout(NODE_TIMEOUT, read).await??)

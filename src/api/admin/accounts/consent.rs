@@ -5,23 +5,20 @@ use std::io;
 use axum::http::StatusCode;
 
 use crate::api::admin::call::{Api, ApiError, Caller, QueryParams, parse_query};
+use crate::api::types::ConsentQuery;
 use crate::state::View;
 use crate::util::budget::Budget;
 
-pub const DESCRIPTION: &str =
-    "`true` to widen the access of a secret or of members that a prefix administrator issued";
 const HINT: &str = "add `--consent`, or first rotate the robot account's secret without `--keep-old`, or remove those members from the group";
 
 /// Fails if `check` finds a reason and `query` has no consent. Returns the note for the audit log.
 pub async fn require(
     api: &Api,
     caller: &Caller,
-    query: QueryParams<Vec<(String, String)>>,
+    query: QueryParams<ConsentQuery>,
     check: impl Fn(&View) -> io::Result<Option<String>>,
 ) -> Result<String, ApiError> {
-    let has_consent = parse_query(query, HINT)?
-        .iter()
-        .any(|(name, value)| name == "consent" && value == "true");
+    let has_consent = parse_query(query, HINT)?.consent;
     if !caller.is_global_admin() {
         return Ok(String::new());
     }

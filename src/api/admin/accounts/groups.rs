@@ -6,97 +6,29 @@
 use std::collections::BTreeMap;
 
 use axum::Json;
-use axum::extract::{Path, State};
+use axum::extract::{Path, Query, State};
 
 use crate::api::admin::accounts::consent;
-use crate::api::admin::accounts::records::{
-    HINT, describe_grants, invalid, parse_grant, parse_grants,
-};
-use crate::api::admin::call::{
-    Access, Api, ApiResult, Body, Caller, QueryParams, Route, parse_query,
-};
-use crate::api::types::{Changed, GrantOf, Group, Groups, NewGroup};
+use crate::api::admin::accounts::records::{describe_grants, invalid, parse_grant, parse_grants};
+use crate::api::admin::call::{Api, ApiResult, Body, Caller, QueryParams, Route, route};
+use crate::api::endpoints;
+use crate::api::types::{Changed, ConsentQuery, GrantOf, Group, Groups, NewGroup, RevocationQuery};
 use crate::model::access::{Grant, Pattern};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::state::View;
 
-const GROUP_PATH: &str = "/api/v1/groups/{name}";
-const GROUP_GRANTS_PATH: &str = "/api/v1/groups/{name}/grants";
-const ACCOUNT_GRANTS_PATH: &str = "/api/v1/accounts/{name}/grants";
-const MEMBER_PATH: &str = "/api/v1/groups/{name}/members/{account}";
-const PATTERN_DESCRIPTION: &str = "Repository pattern of the grant to revoke";
-
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get("/api/v1/groups", list, Access::Authenticated)
-            .summary("List groups")
-            .response::<Groups>(),
-        Route::put(GROUP_PATH, create, Access::GlobalAdmin("group-add"))
-            .summary("Create a group")
-            .response::<Changed>()
-            .path_param("name", "Group name", "devs")
-            .body::<NewGroup>()
-            .errors(&[409]),
-        Route::delete(GROUP_PATH, remove, Access::GlobalAdmin("group-remove"))
-            .summary("Delete a group")
-            .response::<Changed>()
-            .path_param("name", "Group name", "devs")
-            .errors(&[404]),
-        Route::put(
-            GROUP_GRANTS_PATH,
-            grant_to_group,
-            Access::AnyAdmin("grant-add"),
-        )
-        .summary("Grant permissions to a group")
-        .response::<Changed>()
-        .path_param("name", "Group name", "devs")
-        .query_param("consent", consent::DESCRIPTION)
-        .body::<GrantOf>()
-        .errors(&[404, 409]),
-        Route::delete(
-            GROUP_GRANTS_PATH,
-            revoke_from_group,
-            Access::AnyAdmin("grant-remove"),
-        )
-        .summary("Revoke a group's grant")
-        .response::<Changed>()
-        .path_param("name", "Group name", "devs")
-        .query_param("pattern", PATTERN_DESCRIPTION)
-        .errors(&[404]),
-        Route::put(
-            ACCOUNT_GRANTS_PATH,
-            grant_to_account,
-            Access::AnyAdmin("grant-add"),
-        )
-        .summary("Grant permissions to an account")
-        .response::<Changed>()
-        .path_param("name", "Account name", "robot")
-        .query_param("consent", consent::DESCRIPTION)
-        .body::<GrantOf>()
-        .errors(&[404, 409]),
-        Route::delete(
-            ACCOUNT_GRANTS_PATH,
-            revoke_from_account,
-            Access::AnyAdmin("grant-remove"),
-        )
-        .summary("Revoke an account's grant")
-        .response::<Changed>()
-        .path_param("name", "Account name", "robot")
-        .query_param("pattern", PATTERN_DESCRIPTION)
-        .errors(&[404]),
-        Route::put(MEMBER_PATH, add_member, Access::AnyAdmin("group-join"))
-            .summary("Add a user to a group")
-            .response::<Changed>()
-            .path_param("name", "Group name", "devs")
-            .path_param("account", "User name", "ann")
-            .errors(&[404]),
-        Route::delete(MEMBER_PATH, remove_member, Access::AnyAdmin("group-leave"))
-            .summary("Remove a user from a group")
-            .response::<Changed>()
-            .path_param("name", "Group name", "devs")
-            .path_param("account", "User name", "ann")
-            .errors(&[404]),
+        route::<endpoints::ListGroups, _>(list),
+        route::<endpoints::CreateGroup, _>(create),
+        route::<endpoints::DeleteGroup, _>(remove),
+        route::<endpoints::GrantToGroup, _>(grant_to_group),
+        route::<endpoints::RevokeFromGroup, _>(revoke_from_group),
+        route::<endpoints::GrantToAccount, _>(grant_to_account),
+        route::<endpoints::RevokeFromAccount, _>(revoke_from_account),
+        route::<endpoints::AddGroupMember, _>(add_member),
+        route::<endpoints::RemoveGroupMember, _>(remove_member),
     ]
 }
 
@@ -231,7 +163,7 @@ async fn add_grant(
     api: &Api,
     caller: &Caller,
     grantee: Grantee,
-    query: QueryPairs,
+    query: QueryParams<ConsentQuery>,
     request: &GrantOf,
 ) -> ApiResult<Changed> {
     let grant = parse_grant(request, caller.now_ms())?;
@@ -246,15 +178,15 @@ async fn add_grant(
     set_grant(caller, grantee, record, detail).await
 }
 
-type QueryPairs = QueryParams<Vec<(String, String)>>;
-
-async fn revoke_grant(caller: &Caller, grantee: Grantee, query: QueryPairs) -> ApiResult<Changed> {
-    let query = parse_query(query, HINT)?;
-    let pattern = match query.as_slice() {
-        [(name, pattern)] if name == "pattern" => pattern,
-        _ => return Err(invalid("specify the grant's pattern with `?pattern=`")),
+async fn revoke_grant(
+    caller: &Caller,
+    grantee: Grantee,
+    query: QueryParams<RevocationQuery>,
+) -> ApiResult<Changed> {
+    let Ok(Query(query)) = query else {
+        return Err(invalid("specify the grant's pattern with `?pattern=`"));
     };
-    let pattern: Pattern = pattern.parse().map_err(invalid)?;
+    let pattern: Pattern = query.pattern.parse().map_err(invalid)?;
     let grant = pb::GrantRecord {
         pattern: pattern.to_string(),
         ..pb::GrantRecord::default()
@@ -266,7 +198,7 @@ async fn grant_to_account(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
-    query: QueryPairs,
+    query: QueryParams<ConsentQuery>,
     Body(request): Body<GrantOf>,
 ) -> ApiResult<Changed> {
     add_grant(&api, &caller, Grantee::Account(name), query, &request).await
@@ -275,7 +207,7 @@ async fn grant_to_account(
 async fn revoke_from_account(
     caller: Caller,
     Path(name): Path<String>,
-    query: QueryPairs,
+    query: QueryParams<RevocationQuery>,
 ) -> ApiResult<Changed> {
     revoke_grant(&caller, Grantee::Account(name), query).await
 }
@@ -284,7 +216,7 @@ async fn grant_to_group(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
-    query: QueryPairs,
+    query: QueryParams<ConsentQuery>,
     Body(request): Body<GrantOf>,
 ) -> ApiResult<Changed> {
     add_grant(&api, &caller, Grantee::Group(name), query, &request).await
@@ -293,7 +225,7 @@ async fn grant_to_group(
 async fn revoke_from_group(
     caller: Caller,
     Path(name): Path<String>,
-    query: QueryPairs,
+    query: QueryParams<RevocationQuery>,
 ) -> ApiResult<Changed> {
     revoke_grant(&caller, Grantee::Group(name), query).await
 }

@@ -6,9 +6,10 @@ use axum::extract::{Path, State};
 
 use crate::api::admin::accounts::consent;
 use crate::api::admin::accounts::records::invalid;
-use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, QueryParams, Route};
+use crate::api::admin::call::{Api, ApiError, ApiResult, Body, Caller, QueryParams, Route, route};
 use crate::api::admin::configuration::parse_networks;
-use crate::api::types::{AccountNetworks, Changed, WithEffects};
+use crate::api::endpoints;
+use crate::api::types::{AccountNetworks, Changed, ConsentQuery, WithEffects};
 use crate::audit::Outcome;
 use crate::model::access::networks::Networks;
 use crate::model::proto::state::v1 as pb;
@@ -17,25 +18,9 @@ use crate::state::View;
 use crate::state::query::access::extent::Extent;
 
 const ACTION: &str = "account-limit";
-const ACCESS: Access = Access::Custom(
-    "Requires the permission to manage the account. Without `*:admin`, the networks must lie within \
-     those of the caller.",
-);
 
 pub fn routes() -> Vec<Route> {
-    vec![
-        Route::put("/api/v1/accounts/{name}/networks", limit, ACCESS)
-            .summary("Set the networks from which an account may be used")
-            .response::<WithEffects<Changed>>()
-            .path_param(
-                "name",
-                "Account name, or `provider:NAME` for all users of an identity provider",
-                "robot",
-            )
-            .query_param("consent", consent::DESCRIPTION)
-            .body::<AccountNetworks>()
-            .errors(&[404, 409]),
-    ]
+    vec![route::<endpoints::LimitAccount, _>(limit)]
 }
 
 pub(super) fn parse(items: &[String]) -> Result<Option<Networks>, ApiError> {
@@ -86,7 +71,7 @@ pub(super) fn command(
 
 async fn limit(
     State(api): State<Api>,
-    query: QueryParams<Vec<(String, String)>>,
+    query: QueryParams<ConsentQuery>,
     caller: Caller,
     Path(name): Path<String>,
     Body(request): Body<AccountNetworks>,

@@ -7,12 +7,12 @@ use std::collections::BTreeMap;
 use std::io;
 
 use axum::Json;
-use axum::extract::{Path, Request, State};
+use axum::extract::{Path, State};
+use axum::http::request::Parts;
 
-use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, Route, update_field, update_fields,
-};
+use crate::api::admin::call::{Api, ApiError, ApiResult, Body, Caller, Route, route};
 use crate::api::admin::configuration::{Edit, respond};
+use crate::api::endpoints;
 use crate::api::types;
 use crate::api::types::{Changed, Ldap, ProviderRequest, ProviderTest, Providers};
 use crate::api::types::{ProviderSpec, WithEffects};
@@ -21,49 +21,15 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::state::{View, keys};
 
-const PROVIDER_PATH: &str = "/api/v1/providers/{name}";
-const NAME_DESCRIPTION: &str = "Identity provider name";
-const EXAMPLE_NAME: &str = "corp";
 const HINT: &str = "see `roadstead sso add --help` for the available settings";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get(
-            "/api/v1/providers",
-            list,
-            Access::GlobalAdmin("provider-list"),
-        )
-        .summary("List identity providers")
-        .response::<Providers>(),
-        Route::get(PROVIDER_PATH, show, Access::GlobalAdmin("provider-show"))
-            .summary("Get an identity provider")
-            .response::<types::Provider>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .errors(&[404]),
-        Route::put(PROVIDER_PATH, set, Access::GlobalAdmin("provider-set"))
-            .summary("Add or update an identity provider")
-            .response::<WithEffects<types::Provider>>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .body::<ProviderRequest>()
-            .errors(&[409]),
-        Route::delete(
-            PROVIDER_PATH,
-            remove,
-            Access::GlobalAdmin("provider-remove"),
-        )
-        .summary("Remove an identity provider")
-        .response::<Changed>()
-        .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-        .errors(&[404, 409]),
-        Route::post(
-            "/api/v1/providers/{name}/test",
-            test,
-            Access::GlobalAdmin("provider-test"),
-        )
-        .summary("Test that an identity provider is reachable and supports sign-in")
-        .response::<ProviderTest>()
-        .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-        .errors(&[404]),
+        route::<endpoints::ListProviders, _>(list),
+        route::<endpoints::GetProvider, _>(show),
+        route::<endpoints::PutProvider, _>(set),
+        route::<endpoints::DeleteProvider, _>(remove),
+        route::<endpoints::TestProvider, _>(test),
     ]
 }
 
@@ -181,49 +147,26 @@ fn audit_detail(settings: &pb::ProviderRecord) -> String {
 }
 
 /// Applies the fields that `request` sets.
-fn apply_request(edit: &mut Edit<ProviderSpec>, request: ProviderRequest) {
+fn apply_request(edit: &mut Edit<ProviderSpec>, mut request: ProviderRequest) {
     // A secret is dropped with the client that it belongs to.
     let becomes_ldap = request.ldap.is_some() && edit.spec.ldap.is_none();
     let has_new_client = request
         .cli_client_id
         .as_ref()
         .is_some_and(|id| *id != edit.spec.cli_client_id);
-    edit.spec.client_secret = edit.secret(request.client_secret.or(becomes_ldap.then(String::new)));
-    edit.spec.cli_client_secret = edit.secret(
-        request
-            .cli_client_secret
-            .or((becomes_ldap || has_new_client).then(String::new)),
-    );
+    if becomes_ldap || has_new_client {
+        request.cli_client_secret.get_or_insert_default();
+    }
     if becomes_ldap {
+        request.client_secret.get_or_insert_default();
         (edit.spec.issuer, edit.spec.name_claim) = Default::default();
     }
-    if let Some(request) = request.ldap {
-        let bind_password = edit.secret(request.bind_password);
-        let ldap = edit.spec.ldap.get_or_insert_default();
-        ldap.bind_password = bind_password;
-        update_fields!(ldap, request: urls, start_tls, bind_dn, base, filter);
-        update_fields!(ldap, request: group_filter);
-        update_field(
-            &mut ldap.group_base,
-            request
-                .group_base
-                .map(|base| Some(base).filter(|base| !base.is_empty())),
-        );
-    }
-    let spec = &mut edit.spec;
     // A stored mapping to a group that was deleted later must not block other changes.
     if request.groups.is_none() {
-        edit.groups.extend(spec.groups.values().flatten().cloned());
+        edit.groups
+            .extend(edit.spec.groups.values().flatten().cloned());
     }
-    update_fields!(spec, request: title, issuer, client_id, cli_client_id, name_claim);
-    update_fields!(spec, request: groups_claim, ca, groups_url, scopes, claims);
-    update_fields!(spec, request: groups, groups_separator);
-    update_field(
-        &mut spec.stay,
-        request
-            .stay_seconds
-            .map(|seconds| Some(format!("{seconds}s"))),
-    );
+    edit.update(request);
 }
 
 async fn remove(
@@ -244,10 +187,9 @@ async fn remove(
 async fn test(
     State(api): State<Api>,
     Path(name): Path<String>,
-    request: Request,
+    parts: Parts,
 ) -> ApiResult<ProviderTest> {
     let provider = find(&api.metadata.view(), &name)?;
-    let (parts, _) = request.into_parts();
     let result = api.login.diagnose_provider(&provider).await;
     let error = result.as_ref().err().cloned();
     let diagnosis = result.unwrap_or_default();

@@ -3,39 +3,27 @@
 use std::io;
 
 use axum::Json;
-use axum::extract::{Request, State};
-use axum::http::{HeaderValue, StatusCode, header};
-use axum::response::{IntoResponse, Response};
+use axum::extract::State;
+use axum::http::request::Parts;
+use axum::http::{HeaderMap, HeaderValue, StatusCode, header};
 use secrecy::ExposeSecret;
 
 use crate::api::admin::accounts::records::{describe_grants, kind_name};
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Caller, Route, SESSION_COOKIE, unavailable,
+    Api, ApiError, ApiResult, Caller, Input, Route, SESSION_COOKIE, route, unavailable,
 };
+use crate::api::endpoints;
 use crate::api::types::{Session, WhoAmI};
 use crate::auth::audit_scope::AuditScope;
 use crate::model::access::Pattern;
 use crate::model::proto::state::v1 as pb;
 
-const SESSION_PATH: &str = "/api/v1/session";
-
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get("/api/v1/whoami", who_am_i, Access::Authenticated)
-            .summary("Get the caller's identity and permissions")
-            .response::<WhoAmI>(),
-        Route::post(SESSION_PATH, log_in, Access::Authenticated)
-            .summary(
-                "Start a browser session; its cookie is accepted only with the \
-                 `Roadstead-Console` header",
-            )
-            .response::<WhoAmI>(),
-        Route::get(SESSION_PATH, show, Access::Anyone)
-            .summary("Get the account of the current browser session")
-            .response::<Session>(),
-        Route::delete(SESSION_PATH, log_out, Access::Authenticated)
-            .summary("Log out by clearing the session cookie")
-            .response::<WhoAmI>(),
+        route::<endpoints::GetWhoAmI, _>(who_am_i),
+        route::<endpoints::StartSession, _>(log_in),
+        route::<endpoints::GetSession, _>(show),
+        route::<endpoints::EndSession, _>(log_out),
     ]
 }
 
@@ -58,9 +46,8 @@ async fn who_am_i(State(api): State<Api>, caller: Caller) -> ApiResult<WhoAmI> {
 }
 
 /// Builds the `Set-Cookie` value for a console session that lasts `seconds`.
-fn cookie(api: &Api, request: Request, token: &str, seconds: u64) -> Result<HeaderValue, ApiError> {
-    let (parts, _) = request.into_parts();
-    let origin = api.login.request_origin(&parts).origin.unwrap_or_default();
+fn cookie(api: &Api, parts: &Parts, token: &str, seconds: u64) -> Result<HeaderValue, ApiError> {
+    let origin = api.login.request_origin(parts).origin.unwrap_or_default();
     let value =
         format!("{SESSION_COOKIE}={token}; Path=/api/v1; Max-Age={seconds}; SameSite=Strict");
     set_cookie_value(&value, &origin)
@@ -79,16 +66,14 @@ pub fn set_cookie_value(cookie: &str, origin: &str) -> Result<HeaderValue, ApiEr
     Ok(cookie)
 }
 
-fn with_cookie(
-    identity: ApiResult<WhoAmI>,
-    cookie: Option<HeaderValue>,
-) -> Result<Response, ApiError> {
-    let mut response = identity?.into_response();
-    if let Some(cookie) = cookie {
-        response.headers_mut().insert(header::SET_COOKIE, cookie);
-    }
-    Ok(response)
+type WithCookie = Result<(HeaderMap, Json<WhoAmI>), ApiError>;
+
+fn with_cookie(identity: ApiResult<WhoAmI>, cookie: Option<HeaderValue>) -> WithCookie {
+    let headers = HeaderMap::from_iter(cookie.map(|cookie| (header::SET_COOKIE, cookie)));
+    Ok((headers, identity?))
 }
+
+impl Input<endpoints::GetSession> for Result<Caller, ApiError> {}
 
 /// Returns the session's account. An unauthenticated caller gets a null account instead of an
 /// error, because every console visit starts with this request.
@@ -105,16 +90,12 @@ async fn show(api: State<Api>, caller: Result<Caller, ApiError>) -> ApiResult<Se
     }))
 }
 
-async fn log_in(
-    State(api): State<Api>,
-    caller: Caller,
-    request: Request,
-) -> Result<Response, ApiError> {
+async fn log_in(State(api): State<Api>, caller: Caller, parts: Parts) -> WithCookie {
     let session = api.login.begin_session(&caller.principal);
     let session = session.map_err(|denied| unavailable(&denied.to_string()))?;
     let cookie = session.map(|session| {
         let token = session.token.expose_secret();
-        cookie(&api, request, token, session.seconds)
+        cookie(&api, &parts, token, session.seconds)
     });
     let cookie = cookie.transpose()?;
     with_cookie(who_am_i(State(api), caller).await, cookie)
@@ -122,11 +103,7 @@ async fn log_in(
 
 /// Clears the session cookie. The token is not revoked: a copy of it stays valid until it expires
 /// or the account's password changes.
-async fn log_out(
-    State(api): State<Api>,
-    caller: Caller,
-    request: Request,
-) -> Result<Response, ApiError> {
-    let cookie = cookie(&api, request, "", 0)?;
+async fn log_out(State(api): State<Api>, caller: Caller, parts: Parts) -> WithCookie {
+    let cookie = cookie(&api, &parts, "", 0)?;
     with_cookie(who_am_i(State(api), caller).await, Some(cookie))
 }

@@ -12,9 +12,10 @@ use serde::Deserialize;
 
 use crate::api::admin::accounts::session::set_cookie_value;
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, QueryParams, Route, SESSION_COOKIE, find_cookie,
-    login_unavailable, unavailable,
+    Api, ApiError, ApiResult, Body, QueryParams, Route, SESSION_COOKIE, find_cookie,
+    login_unavailable, route, unavailable,
 };
+use crate::api::endpoints;
 use crate::api::types::{
     DeviceAnswer, DeviceCode, DeviceRequest, DeviceState, SignInChoice, SignInChoices,
 };
@@ -22,25 +23,11 @@ use crate::audit::{Event, Outcome};
 use crate::auth::{CallbackParams, DevicePoll, SIGN_IN_SECONDS, Session, SignInError};
 use crate::model::access::Principal;
 
-const DEVICE_PATH: &str = "/api/v1/sign-in/{provider}/device";
-const TOKEN_PATH: &str = "/api/v1/sign-in/{provider}/token";
-
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get("/api/v1/sign-in", list_providers, Access::Anyone)
-            .summary("List the identity providers available for sign-in")
-            .response::<SignInChoices>(),
-        Route::post(DEVICE_PATH, begin_device, Access::Anyone)
-            .summary("Start a device sign-in and get the code to enter at the identity provider")
-            .response::<DeviceCode>()
-            .path_param("provider", "Identity provider name", "corp")
-            .errors(&[403, 404]),
-        Route::post(TOKEN_PATH, finish_device, Access::Anyone)
-            .summary("Poll for the result of a device sign-in")
-            .response::<DeviceAnswer>()
-            .path_param("provider", "Identity provider name", "corp")
-            .body::<DeviceRequest>()
-            .errors(&[403, 404, 409]),
+        route::<endpoints::ListSignInChoices, _>(list_providers),
+        route::<endpoints::StartDeviceSignIn, _>(begin_device),
+        route::<endpoints::PollDeviceSignIn, _>(finish_device),
     ]
 }
 
@@ -248,9 +235,8 @@ async fn finish_browser(
 async fn begin_device(
     State(api): State<Api>,
     Path(provider): Path<String>,
-    request: Request,
+    parts: Parts,
 ) -> ApiResult<DeviceCode> {
-    let (parts, _) = request.into_parts();
     let client = api.login.request_origin(&parts).sender();
     let device = api.login.begin_device(&provider, client).await?;
     Ok(Json(DeviceCode {
@@ -266,10 +252,9 @@ async fn begin_device(
 async fn finish_device(
     State(api): State<Api>,
     Path(provider): Path<String>,
-    request: Request,
+    parts: Parts,
+    Body(poll): Body<DeviceRequest>,
 ) -> ApiResult<DeviceAnswer> {
-    let (parts, body) = request.into_parts();
-    let Body(poll) = Body::<DeviceRequest>::read(body).await?;
     let client = api.login.request_origin(&parts).sender();
     let result = api
         .login

@@ -1,49 +1,29 @@
 //! Routes that return, plan and apply the declarative configuration.
 
 use axum::Json;
-use axum::extract::{Request, State};
+use axum::extract::State;
+use axum::http::request::Parts;
 
-use crate::api::admin::call::{Access, Api, ApiError, ApiResult, Body, Caller, Route};
+use crate::api::admin::call::{Api, ApiError, ApiResult, Caller, Route, UnreadBody, route};
 use crate::api::admin::call::{QueryParams, parse_query};
 use crate::api::admin::configuration::kind::{Context, STORED_SECRET};
 use crate::api::admin::configuration::plan::{Planned, dump, plan};
 use crate::api::admin::effects::{Transition, blocks};
-use crate::api::types::{
-    Configuration, ConfigurationChange, ConfigurationPlan, ConfigurationProblem,
-    ConfigurationRequest,
-};
+use crate::api::endpoints::{self, APPLY_ACTION, DUMP_ACTION, PLAN_ACTION};
 use crate::api::types::{ConfigurationAction, MAX_CONFIGURATION_BYTES};
+use crate::api::types::{
+    ConfigurationChange, ConfigurationPlan, ConfigurationProblem, ConfigurationRequest, Dump,
+    DumpQuery,
+};
 use crate::audit::Outcome;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::util::budget::Budget;
 
-const CONFIGURATION_PATH: &str = "/api/v1/configuration";
-const APPLY_ACTION: &str = "configuration-apply";
-const SHOW_ACTION: &str = "configuration-show";
-const PLAN_ACTION: &str = "configuration-plan";
-
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get(CONFIGURATION_PATH, show, Access::GlobalAdmin(SHOW_ACTION))
-            .summary("Get the configuration, with placeholders for secrets")
-            .response::<Configuration>()
-            .query_param("ci", "`true` to include the CI identities")
-            .query_param("signers", "`true` to include the keyless signers")
-            .query_param("blocks", "`true` to include the blocked digests"),
-        Route::post(
-            "/api/v1/configuration/plan",
-            preview,
-            Access::GlobalAdmin(PLAN_ACTION),
-        )
-        .summary("Validate a configuration and list the changes that it would make")
-        .response::<ConfigurationPlan>()
-        .body::<ConfigurationRequest>()
-        .errors(&[409]),
-        Route::post(CONFIGURATION_PATH, apply, Access::GlobalAdmin(APPLY_ACTION))
-            .summary("Apply a configuration in one transaction")
-            .response::<ConfigurationPlan>()
-            .body::<ConfigurationRequest>()
-            .errors(&[409]),
+        route::<endpoints::GetConfiguration, _>(show),
+        route::<endpoints::PlanConfiguration, _>(preview),
+        route::<endpoints::ApplyConfiguration, _>(apply),
     ]
 }
 
@@ -56,33 +36,27 @@ async fn catch_up(api: &Api, caller: &Caller, action: &str) -> Result<(), ApiErr
 async fn show(
     State(api): State<Api>,
     caller: Caller,
-    query: QueryParams<Vec<(String, String)>>,
-) -> ApiResult<Configuration> {
+    query: QueryParams<DumpQuery>,
+) -> ApiResult<Dump> {
     let query = parse_query(query, "see `roadstead dump --help`")?;
-    let wants = |section: &str| {
-        query
-            .iter()
-            .any(|(name, value)| name == section && value == "true")
-    };
-    catch_up(&api, &caller, SHOW_ACTION).await?;
+    catch_up(&api, &caller, DUMP_ACTION).await?;
     let mut configuration = api.walk(dump).await?;
     // An earlier client cannot parse or apply these sections.
-    configuration.ci.retain(|_, _| wants("ci"));
-    configuration.blocks.retain(|_, _| wants("blocks"));
-    configuration.signers.retain(|_, _| wants("signers"));
-    Ok(Json(configuration))
+    configuration.ci.retain(|_, _| query.ci);
+    configuration.blocks.retain(|_, _| query.blocks);
+    configuration.signers.retain(|_, _| query.signers);
+    Ok(Json(Dump::of(&configuration)))
 }
 
 /// Plans a request. Also returns the ID of the plan that the client reviewed.
 async fn plan_request(
     api: &Api,
     caller: &Caller,
-    request: Request,
+    parts: &Parts,
+    body: UnreadBody<ConfigurationRequest>,
 ) -> Result<(Planned, Option<String>), ApiError> {
-    let (parts, body) = request.into_parts();
-    let origin = api.login.request_origin(&parts).origin.unwrap_or_default();
-    let Body(request) =
-        Body::<ConfigurationRequest>::read_up_to(body, MAX_CONFIGURATION_BYTES).await?;
+    let origin = api.login.request_origin(parts).origin.unwrap_or_default();
+    let request = body.read_up_to(MAX_CONFIGURATION_BYTES).await?;
     // The plan must see `admin`, which the file may declare too.
     api.await_first_account().await?;
     catch_up(api, caller, PLAN_ACTION).await?;
@@ -164,9 +138,10 @@ async fn add_effects(api: &Api, caller: &Caller, planned: &mut Planned) -> Resul
 async fn preview(
     State(api): State<Api>,
     caller: Caller,
-    request: Request,
+    parts: Parts,
+    body: UnreadBody<ConfigurationRequest>,
 ) -> ApiResult<ConfigurationPlan> {
-    let (mut planned, _) = plan_request(&api, &caller, request).await?;
+    let (mut planned, _) = plan_request(&api, &caller, &parts, body).await?;
     audit_secret_comparison(&caller, &planned.plan);
     add_effects(&api, &caller, &mut planned).await?;
     Ok(Json(planned.plan))
@@ -188,9 +163,10 @@ fn audit_detail(change: &ConfigurationChange) -> String {
 async fn apply(
     State(api): State<Api>,
     caller: Caller,
-    request: Request,
+    parts: Parts,
+    body: UnreadBody<ConfigurationRequest>,
 ) -> ApiResult<ConfigurationPlan> {
-    let (mut planned, reviewed) = plan_request(&api, &caller, request).await?;
+    let (mut planned, reviewed) = plan_request(&api, &caller, &parts, body).await?;
     // A client that has reviewed the plan has seen the effects.
     if reviewed.is_none() {
         add_effects(&api, &caller, &mut planned).await?;

@@ -12,7 +12,7 @@ use axum::http::request::Parts;
 use crate::api::admin::call::{Api, ApiError, ApiResult, Caller};
 use crate::api::admin::configuration::kind::{Context, Error, Kind, Object, Placeholders};
 use crate::api::admin::effects::Transition;
-use crate::api::types::{GroupSpec, SecretRef, WithEffects};
+use crate::api::types::{GroupSpec, Update, WithEffects};
 use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::state::machine::configuration::command_of;
 
@@ -73,16 +73,9 @@ impl<K: Kind + Default + Send + 'static> Edit<K> {
         })
     }
 
-    /// Returns the reference that stands for `value`: `None` keeps a secret, and an empty one removes it.
-    pub fn secret(&mut self, value: Option<String>) -> Option<SecretRef> {
-        let (value, secrets) = (value?, &mut self.context.secrets);
-        let reference = SecretRef {
-            env: (!value.is_empty()).then(|| secrets.len().to_string()),
-            remove: value.is_empty(),
-            ..SecretRef::default()
-        };
-        secrets.extend(reference.source().map(|source| (source, value)));
-        Some(reference)
+    /// Changes the settings that `request` has.
+    pub(crate) fn update(&mut self, request: impl Update<Spec = K>) {
+        request.apply_to(&mut self.spec, &mut self.context.secrets);
     }
 
     fn validate(self) -> Result<Checked<K>, Error> {

@@ -4,12 +4,12 @@
 
 use axum::Json;
 use axum::extract::State;
-use serde::Deserialize;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, QueryParams, Route, parse_query, unavailable,
+    Api, ApiError, ApiResult, Body, Caller, QueryParams, Route, parse_query, route, unavailable,
 };
-use crate::api::types::{NewTransfer, Transfer, Transfers};
+use crate::api::endpoints;
+use crate::api::types::{NewTransfer, Transfer, TransferQuery, Transfers};
 use crate::consensus::WriteError;
 use crate::jobs::replication::{StoredReport, command_status, command_statuses, rule_status};
 use crate::model::proto::state::v1 as pb;
@@ -17,25 +17,11 @@ use crate::model::proto::state::v1::command::Body as Command;
 use crate::state::machine::MAX_TRANSFER_NAME_BYTES;
 use crate::util::budget::Budget;
 
-const TRANSFERS_PATH: &str = "/api/v1/transfers";
-
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get(TRANSFERS_PATH, list, Access::Authenticated)
-            .summary("List the latest progress reports of imports and exports")
-            .response::<Transfers>(),
-        Route::post(TRANSFERS_PATH, record_progress, Access::Authenticated)
-            .summary("Report the progress of an import or export; for information only")
-            .response::<Transfer>()
-            .body::<NewTransfer>()
-            .errors(&[409]),
-        Route::delete(TRANSFERS_PATH, dismiss, Access::Authenticated)
-            .summary(
-                "Dismiss the reports of a stopped import or export; without `*:admin`, only the \
-                 caller's own",
-            )
-            .response::<Transfers>()
-            .query_param("name", "Name of the transfer"),
+        route::<endpoints::ListTransfers, _>(list),
+        route::<endpoints::ReportTransfer, _>(record_progress),
+        route::<endpoints::DismissTransfer, _>(dismiss),
     ]
 }
 
@@ -69,17 +55,11 @@ async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Transfers> {
     Ok(Json(Transfers { transfers }))
 }
 
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct NameQuery {
-    name: String,
-}
-
 /// Replaces the matching reports with empty ones, which are never listed and are evicted first.
 async fn dismiss(
     State(api): State<Api>,
     caller: Caller,
-    query: QueryParams<NameQuery>,
+    query: QueryParams<TransferQuery>,
 ) -> ApiResult<Transfers> {
     let wanted = parse_query(query, "name the transfer with `?name=`")?.name;
     let stored = api.metadata.view().transfers()?;

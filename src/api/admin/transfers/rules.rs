@@ -4,10 +4,9 @@
 use axum::Json;
 use axum::extract::{Path, State};
 
-use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, Route, update_field, update_fields,
-};
+use crate::api::admin::call::{Api, ApiError, ApiResult, Body, Caller, Route, route};
 use crate::api::admin::configuration::{Edit, remote};
+use crate::api::endpoints;
 use crate::api::types::ReplicationSpec;
 use crate::api::types::{
     Changed, ReplicationDirection, ReplicationRule, ReplicationRuleRequest, ReplicationRules,
@@ -17,42 +16,17 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::transfer::parse_remote;
 
-const RULE_PATH: &str = "/api/v1/replication-rules/{name}";
-const RUN_PATH: &str = "/api/v1/replication-rules/{name}/run";
-const NAME_DESCRIPTION: &str = "Rule name";
-const EXAMPLE_NAME: &str = "nightly";
 const HINT: &str = "see `roadstead replication add --help` for the available settings";
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get(
-            "/api/v1/replication-rules",
-            list,
-            Access::GlobalAdmin("replication-list"),
-        )
-        .summary("List replication rules")
-        .response::<ReplicationRules>(),
-        Route::get(RULE_PATH, show, Access::GlobalAdmin("replication-show"))
-            .summary("Get a replication rule")
-            .response::<ReplicationRule>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME),
-        Route::put(RULE_PATH, set, Access::GlobalAdmin("replication-set"))
-            .summary("Add or update a replication rule")
-            .adds("replication rule", |view, name| {
-                Ok(view.replication_rule(name)?.is_some())
-            })
-            .response::<ReplicationRule>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME)
-            .body::<ReplicationRuleRequest>()
-            .errors(&[409]),
-        Route::delete(RULE_PATH, remove, Access::GlobalAdmin("replication-remove"))
-            .summary("Remove a replication rule and cancel its run")
-            .response::<Changed>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME),
-        Route::post(RUN_PATH, run, Access::GlobalAdmin("replication-run"))
-            .summary("Request a run of a replication rule")
-            .response::<Changed>()
-            .path_param("name", NAME_DESCRIPTION, EXAMPLE_NAME),
+        route::<endpoints::ListReplicationRules, _>(list),
+        route::<endpoints::GetReplicationRule, _>(show),
+        route::<endpoints::PutReplicationRule, _>(set).adds("replication rule", |view, name| {
+            Ok(view.replication_rule(name)?.is_some())
+        }),
+        route::<endpoints::DeleteReplicationRule, _>(remove),
+        route::<endpoints::RunReplicationRule, _>(run),
     ]
 }
 
@@ -139,7 +113,6 @@ async fn set(
 
 /// Applies the fields that `request` sets.
 fn apply_request(edit: &mut Edit<ReplicationSpec>, request: ReplicationRuleRequest) {
-    edit.spec.password = edit.secret(request.password);
     let spec = &mut edit.spec;
     let address = |remote: &str| parse_remote(remote).ok().map(|(address, _)| address);
     // Credentials are valid for one server, and must not follow a downgrade to HTTP.
@@ -156,31 +129,17 @@ fn apply_request(edit: &mut Edit<ReplicationSpec>, request: ReplicationRuleReque
     {
         (spec.every, spec.cron) = Default::default();
     }
-    update_field(
-        &mut spec.every,
-        request
-            .every_seconds
-            .map(|seconds| (seconds > 0).then(|| format!("{seconds}s"))),
-    );
-    update_fields!(spec, request: cron, direction, remote, user, prefix);
-    update_fields!(spec, request: flatten, overwrite, only_new, region, paused);
-    update_fields!(spec, request: ca);
-    for (list, new) in [
-        (&mut spec.only, request.only),
-        (&mut spec.except, request.except),
-        (&mut spec.labels, request.labels),
-        (&mut spec.platforms, request.platforms),
-        (&mut spec.repositories, request.repositories),
+    edit.update(request);
+    let spec = &mut edit.spec;
+    for list in [
+        &mut spec.only,
+        &mut spec.except,
+        &mut spec.labels,
+        &mut spec.platforms,
+        &mut spec.repositories,
     ] {
-        update_field(list, new);
         list.retain(|item| !item.is_empty());
     }
-    update_field(
-        &mut spec.bandwidth,
-        request
-            .bytes_per_second
-            .map(|bytes| Some(format!("{bytes}B"))),
-    );
 }
 
 async fn remove(

@@ -5,67 +5,27 @@
 
 use axum::Json;
 use axum::extract::{Path, State};
-use serde::Deserialize;
 
 use crate::api::admin::call::{
-    Access, Api, ApiError, ApiResult, Body, Caller, PathParam, QueryParams, Route, invalid_image,
-    parse_query,
+    Api, ApiError, ApiResult, Body, Caller, PathParam, QueryParams, Route, invalid_image,
+    parse_query, route,
 };
-use crate::api::types::SyncedDigest;
+use crate::api::endpoints;
 use crate::model::access::Rights;
 use crate::model::oci::{ImageName, Reference};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
-use crate::model::sync::{Origin, SyncState};
+use crate::model::sync::{ImageDetails, Origin, PeerQuery, SyncResponse, SyncState, SyncedDigest};
 use crate::state::query::SyncPeer;
 
-const SYNC_PATH: &str = "/api/v1/sync/{*image}";
-const PEER_DESCRIPTION: &str = "Remote repository, as `HOST/REPOSITORY` or `DIRECTORY/REPOSITORY`";
 const PEER_HINT: &str = "specify the remote repository with `?peer=HOST/REPOSITORY`";
 const MAX_PEER_BYTES: usize = 700;
 
 pub fn routes() -> Vec<Route> {
     vec![
-        Route::get(SYNC_PATH, show, Access::Pull("sync"))
-            .summary("Get a tag's sync state for an import or export")
-            .response::<SyncResponse>()
-            .path_param(
-                "image",
-                "`REPOSITORY:TAG` or `REPOSITORY@DIGEST`",
-                "team/app:v1",
-            )
-            .query_param("peer", PEER_DESCRIPTION),
-        Route::put(SYNC_PATH, record, Access::Pull("sync"))
-            .summary(
-                "Record a tag's last synced digest for a peer; without the overwrite permission, \
-                 the record applies only to the caller",
-            )
-            .response::<SyncedDigest>()
-            .path_param("image", "`REPOSITORY:TAG`", "team/app:v1")
-            .query_param("peer", PEER_DESCRIPTION)
-            .body::<SyncedDigest>()
-            .errors(&[404, 409]),
+        route::<endpoints::GetSyncState, _>(show),
+        route::<endpoints::RecordSync, _>(record),
     ]
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct PeerQuery {
-    #[serde(default)]
-    peer: String,
-}
-
-#[derive(serde::Serialize, schemars::JsonSchema)]
-#[schemars(rename = "SyncState")]
-struct SyncResponse {
-    #[serde(flatten)]
-    state: SyncState,
-    /// The manifests that the image lists, if it exists here.
-    children: Option<Vec<String>>,
-    /// Whether a block covers the image or one of its platforms.
-    is_blocked: bool,
-    /// The message that clients get in that case.
-    block: Option<String>,
 }
 
 /// Reads the state of the image that the request names.
@@ -118,12 +78,12 @@ async fn show(
         .map(|digest| api.metadata.view().manifest_record(&digest))
         .transpose()?
         .flatten();
-    Ok(Json(SyncResponse {
-        state,
+    let image = ImageDetails {
         is_blocked: block.is_some(),
         block,
         children: record.map(|record| record.children),
-    }))
+    };
+    Ok(Json(SyncResponse { state, image }))
 }
 
 async fn record(
