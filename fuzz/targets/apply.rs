@@ -270,7 +270,10 @@ fn check_references(pairs: &[(Bytes, Bytes)], view: &View) {
             "an unreferenced blob has holders (A2)"
         );
         let key = keys::blob(&digest);
-        let (_, stored) = pairs.iter().find(|(found, _)| *found == key).unwrap();
+        let (_, stored) = pairs
+            .iter()
+            .find(|(found, _)| found[..] == key[..])
+            .unwrap();
         let stored = pb::BlobRecord::decode(stored.clone()).unwrap();
         let mut demands = wanted.remove(&digest).unwrap_or_default();
         let by_default = demands.remove(&Demand::default()).unwrap_or(0);

@@ -4,6 +4,7 @@
 //! Nothing here depends on Raft. The `consensus` module orders commands and applies them through
 //! [`machine`]; other layers read through a [`View`].
 
+pub(crate) mod json_records;
 pub(crate) mod keyring;
 pub mod keys;
 pub mod machine;

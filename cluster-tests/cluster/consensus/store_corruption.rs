@@ -245,10 +245,10 @@ async fn inject_tag(cluster: &Cluster) {
         batch.put(key, value);
     }
     let (key, value) = (keys::tag(REPOSITORY, "planted"), b"nobody's".to_vec());
-    let mut hash = StateHash::read(current.get(keys::HASH).unwrap()).unwrap();
+    let mut hash = StateHash::read(current.get(keys::HASH.prefix()).unwrap()).unwrap();
     hash.add(&key, &value);
     batch.put(key, value);
-    batch.put(keys::HASH, hash.as_bytes().to_vec());
+    batch.put(keys::HASH.prefix(), hash.as_bytes().to_vec());
     state.apply(batch).unwrap();
     kv.sync().await.unwrap();
     drop((machine, current, state));

@@ -5,7 +5,7 @@ use std::path::Path;
 
 use crate::consensus::snapshot::content;
 use crate::consensus::snapshot::file::{Reader, SnapshotFile};
-use crate::db::decode::{decode, invalid};
+use crate::db::decode::invalid;
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
@@ -44,12 +44,12 @@ pub fn read(
         path: path.to_owned(),
     };
     let trailer = content::verify_each(&file, |key, value| {
-        if key == keys::CLUSTER {
-            cluster = Some(decode("cluster record", value)?);
-        } else if key.starts_with(keys::NODES) {
-            let node: pb::NodeRecord = decode("node record", value)?;
+        if key == keys::CLUSTER.prefix() {
+            cluster = Some(keys::CLUSTER.decode(value)?);
+        } else if keys::NODES.owns(key) {
+            let node = keys::NODES.decode(value)?;
             regions.push(node.node.unwrap_or_default().region);
-        } else if key.starts_with(keys::REPOSITORY_MANIFESTS) {
+        } else if keys::REPOSITORY_MANIFESTS.owns(key) {
             incomplete.extend(incomplete_image(key, value)?);
         } else if let Some((digest, size)) = referenced_blob(key, value)? {
             visit(&digest, size)?;
@@ -89,9 +89,12 @@ pub(crate) fn secrets_key(path: &Path) -> io::Result<Option<String>> {
     })?;
     loop {
         let pairs = reader.next_pairs()?;
-        match pairs.iter().find(|(key, _)| &key[..] >= keys::ENCRYPTION) {
-            Some((key, value)) if key == keys::ENCRYPTION => {
-                let record: pb::EncryptionRecord = decode("encryption record", value)?;
+        match pairs
+            .iter()
+            .find(|(key, _)| &key[..] >= keys::ENCRYPTION.prefix())
+        {
+            Some((key, value)) if key == keys::ENCRYPTION.prefix() => {
+                let record = keys::ENCRYPTION.decode(value)?;
                 return Ok(Some(record.key_id));
             }
             None if !pairs.is_empty() => {}
@@ -103,7 +106,7 @@ pub(crate) fn secrets_key(path: &Path) -> io::Result<Option<String>> {
 /// Returns `REPOSITORY@DIGEST` if the record is a cached image with missing layers, and is not in
 /// the recycle bin.
 fn incomplete_image(key: &[u8], value: &[u8]) -> io::Result<Option<String>> {
-    let record: pb::RepositoryManifestRecord = decode("repository manifest record", value)?;
+    let record = keys::REPOSITORY_MANIFESTS.decode(value)?;
     // `fetched` marks a cached image, and `absent` lists the blobs that it lacks.
     Ok(keys::take_repository_manifest(key)
         .filter(|(name, _)| {
@@ -114,10 +117,10 @@ fn incomplete_image(key: &[u8], value: &[u8]) -> io::Result<Option<String>> {
 
 /// Returns the digest and size if the pair is the record of a blob that a manifest references.
 fn referenced_blob(key: &[u8], value: &[u8]) -> io::Result<Option<(Digest, u64)>> {
-    let Some(digest) = key.strip_prefix(keys::BLOBS) else {
+    let Some(digest) = key.strip_prefix(keys::BLOBS.prefix()) else {
         return Ok(None);
     };
-    let record: pb::BlobRecord = decode("blob record", value)?;
+    let record = keys::BLOBS.decode(value)?;
     let digest = keys::take_digest(digest);
     Ok(digest
         .filter(|_| record.refs > 0)

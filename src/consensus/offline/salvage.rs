@@ -81,10 +81,7 @@ pub(crate) fn read(
     if let (None, Some(last)) = (remains.last, before_log) {
         remains = Remains::nothing(last);
     }
-    let recorded: pb::NodeRecord = decode(
-        "node record",
-        &found.get(&keys::node(node))?.unwrap_or_default(),
-    )?;
+    let recorded = keys::read(&found, keys::node(node))?.unwrap_or_default();
     let known = members.nodes.get(&node.0).cloned().or(recorded.node);
     let survivor = Survivor {
         // The node reports its real address when it starts.
@@ -126,10 +123,7 @@ pub(crate) fn read(
         false => Vec::new(),
     };
 
-    let own: pb::NodeRecord = decode(
-        "node record",
-        &tree.get(&keys::node(node))?.unwrap_or_default(),
-    )?;
+    let own = keys::read(&tree, keys::node(node))?.unwrap_or_default();
     let mut others = members.nodes;
     if others.is_empty() {
         let membership = last_applied(&tree)?

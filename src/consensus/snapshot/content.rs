@@ -8,7 +8,7 @@ use bytes::Bytes;
 
 use crate::consensus::snapshot::file;
 use crate::consensus::snapshot::file::{Reader, SnapshotFile, Writer};
-use crate::db::decode::{decode, invalid};
+use crate::db::decode::invalid;
 use crate::db::kv::layered::layers::{Layers, Merged};
 use crate::db::kv::layered::sidecar::SidecarWriter;
 use crate::db::kv::tree::Tree;
@@ -71,10 +71,12 @@ pub(crate) fn write_merged(
     layers: &Layers,
     proceed: impl Fn(u64) -> bool,
 ) -> io::Result<(pb::Applied, SnapshotFile)> {
-    let applied = layers.get_frozen(keys::APPLIED)?.unwrap_or_default();
-    let applied: pb::Applied = decode("applied record", &applied)?;
-    let expected = StateHash::read(layers.get_frozen(keys::HASH)?)?.as_bytes();
-    let mut hash = StateHash::read(layers.get_base(keys::HASH)?)?;
+    let applied = layers
+        .get_frozen(keys::APPLIED.prefix())?
+        .unwrap_or_default();
+    let applied = keys::APPLIED.decode(&applied)?;
+    let expected = StateHash::read(layers.get_frozen(keys::HASH.prefix())?)?.as_bytes();
+    let mut hash = StateHash::read(layers.get_base(keys::HASH.prefix())?)?;
     let (name, mut header) = (file::name(&applied), header(&applied));
     let sidecar = SnapshotFile::named(dir, &name).sidecar();
     let mut writer = Writer::create_with(dir, &name, &header, Some(sidecar.as_path()))?;
@@ -104,7 +106,7 @@ pub(crate) fn index(file: &SnapshotFile, sidecar: &Path) -> io::Result<()> {
     let mut reader = Reader::open_with(file, Some(sidecar))?;
     let mut recorded = StateHash::default();
     let trailer = read_verified(&mut reader, |key, value| {
-        if key == keys::HASH {
+        if key == keys::HASH.prefix() {
             recorded = StateHash::read(Some(Bytes::copy_from_slice(value)))?;
         }
         Ok(())

@@ -27,19 +27,21 @@ pub(super) enum Change {
 
 pub(super) fn changes_in(batch: &Batch) -> Vec<Change> {
     let changes = batch.writes.iter().filter_map(|(key, write)| {
-        let (kind, rest) = key.split_at_checked(1)?;
         let repository = || keys::take_repository(key)?.parse().ok();
-        Some(match (kind, write.value.as_deref()) {
-            (keys::LINKS, None) => Change::UnlinkedBlob(keys::take_digest(rest)?.0),
-            (keys::MANIFEST_TAGS | keys::REPOSITORY_MANIFESTS | keys::BINNED, None) => {
+        let is_manifest = keys::REPOSITORY_MANIFESTS.owns(key);
+        Some(match write.value.as_deref() {
+            None if keys::LINKS.owns(key) => Change::UnlinkedBlob(keys::take_digest(&key[1..])?.0),
+            None if is_manifest || keys::MANIFEST_TAGS.owns(key) || keys::BINNED.owns(key) => {
                 Change::Removal(repository()?)
             }
             // A repeated pull only replaces a time in the record.
-            (keys::REPOSITORY_MANIFESTS, Some(record)) if write.replaces != Some(record.len()) => {
+            Some(record) if is_manifest && write.replaces != Some(record.len()) => {
                 Change::Addition(repository()?)
             }
-            (keys::POLICIES, _) => Change::Policy,
-            (keys::HELD, Some([0])) => Change::CachedCopy,
+            _ if keys::POLICIES.owns(key) => Change::Policy,
+            Some(flag) if keys::HELD.owns(key) && !keys::HELD.decode(flag).ok()? => {
+                Change::CachedCopy
+            }
             _ => return None,
         })
     });

@@ -136,7 +136,7 @@ impl StateMachine {
             pending.add(applied.batch);
             index = entry.id.unwrap_or_default().index;
             if is_tick(entry) {
-                let hash = pending.get(keys::HASH)?.unwrap_or_default();
+                let hash = pending.get(keys::HASH.prefix())?.unwrap_or_default();
                 self.progress.hashes.note(index, hash);
             }
             outcomes.push(applied.outcome.unwrap_or(pb::Outcome {

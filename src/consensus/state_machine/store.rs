@@ -86,7 +86,7 @@ impl StateStore {
         let current = file
             .map(|file| io::Result::Ok((applied_of(&file)?, file)))
             .transpose()?;
-        let layered = LayeredTree::open(kv, base, keys::SMALL_KINDS)?;
+        let layered = LayeredTree::open(kv, base, keys::CACHED_TABLES)?;
         Ok(StateStore {
             tree: layered.handle(),
             snapshots: snapshots.to_owned(),

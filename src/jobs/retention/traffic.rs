@@ -18,7 +18,7 @@ use crate::model::policy::{Keep, ancestors};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::wire::Wire;
-use crate::state::machine::deletion::expired_tags::RetentionRun;
+use crate::state::json_records::RetentionRun;
 use crate::state::{Provenance, View};
 
 /// The largest change of `clock_offset_ms` that does not count as a change of the clock. The offset

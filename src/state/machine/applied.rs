@@ -2,7 +2,6 @@
 
 use std::io;
 
-use crate::db::decode::decode;
 use crate::db::kv::tree::Tree;
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
@@ -10,18 +9,14 @@ use crate::state::machine::hash::StateHash;
 
 /// Returns the last applied entry and membership, or the default record for an empty tree.
 pub fn last_applied(tree: &Tree) -> io::Result<pb::Applied> {
-    applied_record(tree.get(keys::APPLIED)?)
-}
-
-pub(super) fn applied_record(bytes: Option<bytes::Bytes>) -> io::Result<pb::Applied> {
-    match bytes {
-        Some(bytes) => decode("applied record", &bytes),
-        None => Ok(pb::Applied::default()),
-    }
+    Ok(keys::read(tree, keys::APPLIED)?.unwrap_or_default())
 }
 
 /// Returns the index of the last applied entry and the state hash.
 pub fn state_hash(tree: &Tree) -> io::Result<(u64, [u8; 32])> {
     let index = last_applied(tree)?.last.unwrap_or_default().index;
-    Ok((index, StateHash::read(tree.get(keys::HASH)?)?.as_bytes()))
+    Ok((
+        index,
+        StateHash::read(keys::read(tree, keys::HASH)?)?.as_bytes(),
+    ))
 }

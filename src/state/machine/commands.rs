@@ -11,7 +11,6 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::NodeId;
 use crate::state::keys;
-use crate::state::machine::applied::applied_record;
 use crate::state::machine::context::{Apply, DONE, Decision, catch_refusal};
 use crate::state::machine::transaction::Pending;
 use crate::state::machine::version::COMMAND_VERSION;
@@ -44,9 +43,9 @@ pub enum ApplyError {
 pub fn apply(before: &Pending, entry: &pb::Entry) -> Result<Applied, ApplyError> {
     use pb::entry::Payload;
     let id = entry.id.unwrap_or_default();
-    let mut applied = applied_record(before.get(keys::APPLIED)?)?;
-    applied.last = Some(id);
     let mut apply = Apply::new(before, id.index);
+    let mut applied = apply.tx.get(keys::APPLIED)?.unwrap_or_default();
+    applied.last = Some(id);
     let outcome = match &entry.payload {
         Some(Payload::Blank(_)) => None,
         Some(Payload::Membership(membership)) => {
@@ -60,7 +59,7 @@ pub fn apply(before: &Pending, entry: &pb::Entry) -> Result<Applied, ApplyError>
         Some(Payload::Command(command)) => Some(apply.command(command)?),
         None => return Err(ApplyError::Unknown { index: id.index }),
     };
-    apply.tx.put_message(keys::APPLIED.to_vec(), &applied);
+    apply.tx.put(keys::APPLIED, &applied);
     let batch = apply.tx.finish()?;
     Ok(Applied {
         batch,

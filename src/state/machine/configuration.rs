@@ -24,25 +24,25 @@ pub type StepRefusal = (Option<usize>, Refusal);
 /// Returns the key of the object that `step` changes, if that object can be managed.
 fn object_key(step: &Step) -> Option<Vec<u8>> {
     Some(match step {
-        Step::PutAccount(put) => keys::account(&put.name),
-        Step::UpdateAccount(update) => keys::account(&update.name),
-        Step::RemoveAccount(remove) => keys::account(&remove.name),
-        Step::SetNetworks(set) if set.prefix.is_empty() => keys::account(&set.account),
-        Step::SetNetworks(set) => keys::policy(&set.prefix),
-        Step::ReplaceGroup(put) => keys::group(&put.name),
-        Step::RemoveGroup(remove) => keys::group(&remove.name),
-        Step::ReplacePolicy(set) => keys::policy(&set.prefix),
-        Step::PutUpstream(put) => keys::upstream(&put.name),
-        Step::RemoveUpstream(remove) => keys::upstream(&remove.name),
-        Step::PutWebhook(put) => keys::webhook(&put.name),
-        Step::RemoveWebhook(remove) => keys::webhook(&remove.name),
-        Step::PutScanner(put) => keys::scanner(&put.name),
-        Step::RemoveScanner(remove) => keys::scanner(&remove.name),
-        Step::PutProvider(put) => keys::provider(&put.name),
-        Step::RemoveProvider(remove) => keys::provider(&remove.name),
-        Step::PutReplicationRule(put) => keys::replication_rule(&put.name),
-        Step::RemoveReplicationRule(remove) => keys::replication_rule(&remove.name),
-        Step::SetSigner(set) => keys::signer(&set.name),
+        Step::PutAccount(put) => keys::account(&put.name).into(),
+        Step::UpdateAccount(update) => keys::account(&update.name).into(),
+        Step::RemoveAccount(remove) => keys::account(&remove.name).into(),
+        Step::SetNetworks(set) if set.prefix.is_empty() => keys::account(&set.account).into(),
+        Step::SetNetworks(set) => keys::policy(&set.prefix).into(),
+        Step::ReplaceGroup(put) => keys::group(&put.name).into(),
+        Step::RemoveGroup(remove) => keys::group(&remove.name).into(),
+        Step::ReplacePolicy(set) => keys::policy(&set.prefix).into(),
+        Step::PutUpstream(put) => keys::upstream(&put.name).into(),
+        Step::RemoveUpstream(remove) => keys::upstream(&remove.name).into(),
+        Step::PutWebhook(put) => keys::webhook(&put.name).into(),
+        Step::RemoveWebhook(remove) => keys::webhook(&remove.name).into(),
+        Step::PutScanner(put) => keys::scanner(&put.name).into(),
+        Step::RemoveScanner(remove) => keys::scanner(&remove.name).into(),
+        Step::PutProvider(put) => keys::provider(&put.name).into(),
+        Step::RemoveProvider(remove) => keys::provider(&remove.name).into(),
+        Step::PutReplicationRule(put) => keys::replication_rule(&put.name).into(),
+        Step::RemoveReplicationRule(remove) => keys::replication_rule(&remove.name).into(),
+        Step::SetSigner(set) => keys::signer(&set.name).into(),
         // A block is never managed, so pruning cannot lift it.
         Step::SetBlock(_)
         | Step::SetFrozen(_)
@@ -108,7 +108,7 @@ impl Apply<'_> {
             && let Some((prefix, refusal)) =
                 self.newly_unsatisfiable(&previous, self.all_requirements()?)?
         {
-            let key = Some(keys::policy(&prefix));
+            let key = Some(keys::policy(&prefix).into());
             return Ok(Some((changed.iter().position(|it| *it == key), refusal)));
         }
         if self.admin_level(command.now_ms)? < level_before {
@@ -121,17 +121,17 @@ impl Apply<'_> {
 
     /// Ends the management of the object that `body` deleted, if it deleted one.
     pub fn release_deleted_object(&mut self, body: &Body) -> io::Result<()> {
-        let key = match body {
-            Body::RemoveAccount(remove) => keys::account(&remove.name),
-            Body::RemoveGroup(remove) => keys::group(&remove.name),
-            Body::UnsetPolicy(unset) => keys::policy(&unset.prefix),
-            Body::ChangeDelegatedPolicy(change) => keys::policy(&change.prefix),
-            Body::SetNetworks(set) => keys::policy(&set.prefix),
-            Body::RemoveUpstream(remove) => keys::upstream(&remove.name),
-            Body::RemoveWebhook(remove) => keys::webhook(&remove.name),
-            Body::RemoveScanner(remove) => keys::scanner(&remove.name),
-            Body::RemoveProvider(remove) => keys::provider(&remove.name),
-            Body::RemoveReplicationRule(remove) => keys::replication_rule(&remove.name),
+        let key: Vec<u8> = match body {
+            Body::RemoveAccount(remove) => keys::account(&remove.name).into(),
+            Body::RemoveGroup(remove) => keys::group(&remove.name).into(),
+            Body::UnsetPolicy(unset) => keys::policy(&unset.prefix).into(),
+            Body::ChangeDelegatedPolicy(change) => keys::policy(&change.prefix).into(),
+            Body::SetNetworks(set) => keys::policy(&set.prefix).into(),
+            Body::RemoveUpstream(remove) => keys::upstream(&remove.name).into(),
+            Body::RemoveWebhook(remove) => keys::webhook(&remove.name).into(),
+            Body::RemoveScanner(remove) => keys::scanner(&remove.name).into(),
+            Body::RemoveProvider(remove) => keys::provider(&remove.name).into(),
+            Body::RemoveReplicationRule(remove) => keys::replication_rule(&remove.name).into(),
             _ => return Ok(()),
         };
         if !self.tx.has(&key)? {
@@ -145,7 +145,7 @@ impl Apply<'_> {
         let Some(key) = object_key(step) else {
             return self.run_step(step, checks_ack);
         };
-        if prune && !self.tx.has(&keys::managed(&key))? {
+        if prune && !self.tx.has(keys::managed(&key))? {
             return Err(refusal::not_managed().into());
         }
         let existed = self.tx.has(&key)?;
@@ -153,7 +153,7 @@ impl Apply<'_> {
         if !self.tx.has(&key)? {
             self.tx.delete(keys::managed(&key));
         } else if !existed {
-            self.tx.put(keys::managed(&key), Vec::<u8>::new());
+            self.tx.mark(keys::managed(&key));
         }
         Ok(decision)
     }
@@ -219,7 +219,7 @@ impl Apply<'_> {
             return Err(refusal::too_many_memberships(MAX_GROUPS_PER_USER).into());
         }
         for group in &update.groups {
-            if !self.tx.has(&keys::group(group))? {
+            if !self.tx.has(keys::group(group))? {
                 return Err(refusal::unknown("group", group).into());
             }
         }
@@ -232,7 +232,7 @@ impl Apply<'_> {
                 return Err(refusal::secret_of_other_account().into());
             }
             self.refuse_revoked(&secret.hash)?;
-            self.tx.put(key, update.name.as_bytes().to_vec());
+            self.tx.put(key, &update.name);
             record.secrets = vec![secret.clone()];
             self.record_issuer(&update.name, "", None)?;
         }

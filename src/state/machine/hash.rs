@@ -60,7 +60,7 @@ impl StateHash {
 
 /// Returns the hash of one key-value pair, or `None` if the key is excluded from the state hash.
 fn hash_pair(key: &[u8], value: &[u8]) -> Option<[u64; 4]> {
-    if key == keys::APPLIED || key == keys::HASH {
+    if key == keys::APPLIED.prefix() || key == keys::HASH.prefix() {
         return None;
     }
     let mut hasher = Sha256::new();

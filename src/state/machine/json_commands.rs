@@ -15,9 +15,7 @@ use crate::model::proto::state::v1::command::Body;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::model::running::{FetchFailure, RunningCache, RunningRecord};
 use crate::model::wire::Wire;
-use crate::state::machine::deletion::expired_tags::RetentionRun;
-use crate::state::machine::images::blocks::BlockRecord;
-use crate::state::machine::members::region_settings::RegionSettings;
+use crate::state::json_records::{BlockRecord, RegionSettings, RetentionRun};
 
 pub(super) const CARRIER_NAME: &str = "+extension";
 

@@ -3,9 +3,7 @@
 
 use std::io;
 
-use bytes::Bytes;
-
-use crate::db::decode::{decode, invalid};
+use crate::db::decode::invalid;
 use crate::model::oci::Digest;
 use crate::model::policy::{Defaults, Effective, Prefix, Settings, Signers, resolve};
 use crate::model::proto::state::v1 as pb;
@@ -16,9 +14,8 @@ use crate::state::machine::context::Apply;
 use crate::state::machine::members::node_info::NodeInfo;
 use crate::state::machine::version;
 
-/// Decodes a stored policy record.
-pub fn settings(record: Bytes) -> io::Result<Settings> {
-    let mut record: pb::PolicyRecord = decode("policy record", &record)?;
+/// Parses a stored policy record.
+pub fn settings(mut record: pb::PolicyRecord) -> io::Result<Settings> {
     // Every pull reads policies, and validating a public key costs more than the rest of the read.
     let signers = Signers::from_stored(std::mem::take(&mut record.signers));
     let settings = Settings::try_from(&record).map_err(invalid)?;
@@ -31,14 +28,14 @@ pub fn settings(record: Bytes) -> io::Result<Settings> {
 impl Apply<'_> {
     /// Returns the cluster record, or the default record before the cluster is created.
     pub fn cluster(&self) -> io::Result<pb::ClusterRecord> {
-        Ok(self.tx.message(keys::CLUSTER)?.unwrap_or_default())
+        Ok(self.tx.get(keys::CLUSTER)?.unwrap_or_default())
     }
 
     pub fn nodes(&self) -> io::Result<Vec<NodeInfo>> {
         let mut nodes = Vec::new();
         for (key, value) in self.tx.scan(keys::NODES)? {
             if let Some((id, _)) = keys::take_node(&key[1..]) {
-                nodes.push(NodeInfo::read(id, &value)?);
+                nodes.push(NodeInfo::of(id, value.decode()?)?);
             }
         }
         Ok(nodes)
@@ -46,17 +43,13 @@ impl Apply<'_> {
 
     /// Returns the region of the node that proposed the command.
     pub fn proposer_region(&self) -> io::Result<String> {
-        let proposer: Option<pb::NodeRecord> = self.tx.message(&keys::node(self.proposer))?;
+        let proposer = self.tx.get(keys::node(self.proposer))?;
         let proposer = proposer.and_then(|proposer| proposer.node);
         Ok(proposer.unwrap_or_default().region)
     }
 
     pub fn log_time_ms(&self) -> io::Result<u64> {
-        Ok(self
-            .tx
-            .message::<pb::TimeRecord>(keys::TIME)?
-            .unwrap_or_default()
-            .now_ms)
+        Ok(self.tx.get(keys::TIME)?.unwrap_or_default().now_ms)
     }
 
     /// Returns whether the cluster version is at least `feature`, one of the constants in `version`.
@@ -67,8 +60,8 @@ impl Apply<'_> {
     pub fn upstreams(&self) -> io::Result<Vec<Upstream>> {
         let mut upstreams = Vec::new();
         for (key, value) in self.tx.scan(keys::UPSTREAMS)? {
-            let name = String::from_utf8_lossy(&key[keys::UPSTREAMS.len()..]).into_owned();
-            upstreams.extend(Upstream::from_record(&name, decode("upstream", &value)?));
+            let name = String::from_utf8_lossy(&key[1..]).into_owned();
+            upstreams.extend(Upstream::from_record(&name, value.decode()?));
         }
         Ok(upstreams)
     }
@@ -84,10 +77,7 @@ impl Apply<'_> {
 
     /// Returns the settings of exactly this prefix, without inherited values.
     pub fn settings_of(&self, prefix: &str) -> io::Result<Option<Settings>> {
-        self.tx
-            .get(&keys::policy(prefix))?
-            .map(settings)
-            .transpose()
+        self.tx.get(keys::policy(prefix))?.map(settings).transpose()
     }
 
     /// Returns the effective policy of a prefix, including inherited values.
@@ -100,7 +90,7 @@ impl Apply<'_> {
     }
 
     pub fn blob_record(&self, digest: &Digest) -> io::Result<Option<pb::BlobRecord>> {
-        self.tx.message(&keys::blob(digest))
+        self.tx.get(keys::blob(digest))
     }
 
     /// Returns the IDs under which the blob's replicas are recorded, in order. Excludes cached
@@ -110,7 +100,7 @@ impl Apply<'_> {
         let prefix = keys::holders(digest);
         let mut holders = Vec::new();
         for (key, value) in self.tx.scan(&prefix)? {
-            let record: pb::HolderRecord = decode("holder record", &value)?;
+            let record = value.decode()?;
             if let (true, Some((node, _))) = (record.counted, keys::take_node(&key[prefix.len()..]))
             {
                 holders.push(node);
@@ -121,9 +111,6 @@ impl Apply<'_> {
 
     /// Returns a manifest's record, or the default record if it does not exist.
     pub fn manifest_record(&self, digest: &Digest) -> io::Result<pb::ManifestRecord> {
-        Ok(self
-            .tx
-            .message(&keys::manifest(digest))?
-            .unwrap_or_default())
+        Ok(self.tx.get(keys::manifest(digest))?.unwrap_or_default())
     }
 }

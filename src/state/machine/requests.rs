@@ -32,13 +32,13 @@ impl Apply<'_> {
             return reject(self, refusal::no_request_id());
         };
         self.proposer = NodeId(id.node);
-        if !self.tx.has(&keys::node(self.proposer))? {
+        if !self.tx.has(keys::node(self.proposer))? {
             return reject(self, refusal::unknown_proposer());
         }
         let key = keys::requests(self.proposer);
         let mut requests = match body {
             pb::command::Body::Boot(_) => self.start_requests(self.proposer, id.boot)?,
-            _ => self.tx.message(&key)?.unwrap_or_default(),
+            _ => self.tx.get(&key)?.unwrap_or_default(),
         };
         if id.boot != requests.boot {
             return reject(self, refusal::other_boot());
@@ -47,34 +47,34 @@ impl Apply<'_> {
             let outcome = keys::outcome(self.proposer, *seq);
             if *seq >= requests.settled && !self.tx.has(&outcome)? {
                 let abandoned = self.outcome(pb::outcome::Result::Abandoned(pb::Abandoned {}));
-                self.tx.put_message(outcome, &abandoned);
+                self.tx.put(outcome, &abandoned);
             }
         }
         if command.settled > requests.settled {
-            for (outcome, _) in self.tx.scan(&keys::outcomes(self.proposer))? {
+            for (outcome, _) in self.tx.scan(keys::outcomes(self.proposer))? {
                 if outcome < keys::outcome(self.proposer, command.settled) {
                     self.tx.delete(outcome);
                 }
             }
             requests.settled = command.settled;
-            self.tx.put_message(key, &requests);
+            self.tx.put(key, &requests);
         }
         if id.seq < requests.settled {
             return reject(self, refusal::already_answered());
         }
-        self.tx.message(&keys::outcome(self.proposer, id.seq))
+        self.tx.get(keys::outcome(self.proposer, id.seq))
     }
 
     /// Forgets the requests of the starts of `node` before `boot`, and returns its record.
     pub fn start_requests(&mut self, node: NodeId, boot: u64) -> io::Result<pb::RequestsRecord> {
         let key = keys::requests(node);
-        let mut requests: pb::RequestsRecord = self.tx.message(&key)?.unwrap_or_default();
+        let mut requests = self.tx.get(&key)?.unwrap_or_default();
         if boot > requests.boot {
-            for (outcome, _) in self.tx.scan(&keys::outcomes(node))? {
+            for (outcome, _) in self.tx.scan(keys::outcomes(node))? {
                 self.tx.delete(outcome);
             }
             requests = pb::RequestsRecord { boot, settled: 0 };
-            self.tx.put_message(key, &requests);
+            self.tx.put(key, &requests);
         }
         Ok(requests)
     }
@@ -86,8 +86,7 @@ impl Apply<'_> {
         let is_retryable = matches!(outcome.result, Some(pb::outcome::Result::NeedReceipts(_)));
         let should_store = !is_retryable && !Fault::SkipsRequestDeduplication.is_injected();
         if let (Some(id), true) = (command.request, should_store) {
-            self.tx
-                .put_message(keys::outcome(NodeId(id.node), id.seq), outcome);
+            self.tx.put(keys::outcome(NodeId(id.node), id.seq), outcome);
         }
     }
 }

@@ -9,15 +9,13 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use bytes::Bytes;
-
-use crate::db::decode::{decode, invalid};
+use crate::db::decode::invalid;
 use crate::db::kv::tree::Tree;
 use crate::model::oci::{Descriptor, Digest, Manifest, RepositoryName};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::NodeId;
-use crate::state::keys;
+use crate::state::keys::{self, Codec, Key, Stored, TableKey};
 use crate::state::machine::context::{Apply, catch_refusal};
 use crate::state::machine::images::links::{RepositoryManifest, blobs, digests, set_demand, sizes};
 use crate::state::machine::transaction::Pending;
@@ -25,8 +23,6 @@ use crate::state::machine::version::COMMAND_VERSION;
 
 /// The private repository for manifests whose own repository is unknown.
 pub(crate) const LOST_AND_FOUND: &str = "lost-and-found";
-/// The kinds of keys that are built again instead of copied.
-const REBUILT_KINDS: &[u8] = b"HrlgvfkmbdnhiwWezNBQY";
 
 /// The node whose store is salvaged. Its values replace lost records.
 pub(crate) struct Survivor {
@@ -49,13 +45,16 @@ pub(crate) fn change<T>(
 }
 
 /// Calls `visit` with each pair of `tree` under `prefix`.
-fn each(
+fn each<C: Codec>(
     tree: &Tree,
-    prefix: &[u8],
-    mut visit: impl FnMut(&[u8], Bytes) -> io::Result<()>,
+    prefix: impl TableKey<Codec = C>,
+    mut visit: impl FnMut(&Key<C>, Stored<C>) -> io::Result<()>,
 ) -> io::Result<()> {
-    tree.scan(prefix)
-        .try_for_each(|pair| pair.and_then(|(key, value)| visit(&key, value)))
+    for pair in tree.scan(prefix.as_ref()) {
+        let (key, value) = pair?;
+        visit(&Key::new(key.to_vec()), Stored::new(value))?;
+    }
+    Ok(())
 }
 
 /// Splits `KIND REPOSITORY 0 REST`.
@@ -68,13 +67,6 @@ fn split_digest(bytes: &[u8]) -> io::Result<(Digest, &[u8])> {
     keys::take_digest(bytes).ok_or_else(|| invalid("invalid digest in a key"))
 }
 
-fn record<T: prost::Message + Default>(found: &Tree, key: &[u8]) -> io::Result<Option<T>> {
-    found
-        .get(key)?
-        .map(|value| decode("state record", &value))
-        .transpose()
-}
-
 /// Fills the empty tree `to` from `found`, a state that lacks some pairs. Returns a description of
 /// each image and tag that is known to be lost.
 pub(crate) fn rebuild(
@@ -82,10 +74,10 @@ pub(crate) fn rebuild(
     to: &Tree,
     survivor: &Survivor,
 ) -> io::Result<BTreeSet<String>> {
-    each(found, b"", |key, value| match key.first() {
-        Some(kind) if REBUILT_KINDS.contains(kind) => Ok(()),
+    each(found, keys::untyped(b""), |key, value| match key.first() {
+        Some(kind) if keys::REBUILT_TABLES.contains(kind) => Ok(()),
         _ => change(to, |apply| {
-            apply.tx.put(key.to_vec(), value);
+            apply.tx.put_stored(key.clone(), value);
             Ok(())
         }),
     })?;
@@ -108,7 +100,7 @@ pub(crate) fn rebuild(
     };
     each(found, keys::TAGS, |key, value| {
         let (name, tag) = split_repository(key)?;
-        retag(name, tag, decode("tag record", &value)?)
+        retag(name, tag, value.decode()?)
     })?;
     each(found, keys::MANIFEST_TAGS, |key, _| {
         let (name, rest) = split_repository(key)?;
@@ -125,13 +117,11 @@ pub(crate) fn rebuild(
         )
     })?;
     each(found, keys::PENDING_TAGS, |key, value| {
-        let push: pb::EventRecord = decode("pending tag", &value)?;
+        let push = value.decode()?;
         change(to, |apply| {
-            let tag = apply
-                .tx
-                .message::<pb::TagRecord>(&keys::tag(&push.repository, &push.tag))?;
+            let tag = apply.tx.get(keys::tag(&push.repository, &push.tag))?;
             if tag.is_none_or(|tag| tag.digest != push.digest) {
-                apply.tx.delete(key.to_vec());
+                apply.tx.delete(key);
             }
             Ok(())
         })
@@ -142,19 +132,22 @@ pub(crate) fn rebuild(
     })?;
     each(found, keys::REPOSITORIES, |key, value| {
         change(to, |apply| {
-            if let Some(pb::RepositoryRecord { manifests, .. }) = apply.tx.message(key)? {
+            if let Some(pb::RepositoryRecord { manifests, .. }) = apply.tx.get(key)? {
                 let record = pb::RepositoryRecord {
                     manifests,
-                    ..decode("repository record", &value)?
+                    ..value.decode()?
                 };
-                apply.tx.put_message(key.to_vec(), &record);
+                apply.tx.put(key, &record);
             }
             Ok(())
         })
     })?;
     // Either of the two kinds of records restores a block.
-    for kind in [keys::BLOCKS, keys::BLOCKED_PARTS] {
-        each(found, kind, |key, _| {
+    for table in [
+        keys::untyped(keys::BLOCKS),
+        keys::untyped(keys::BLOCKED_PARTS),
+    ] {
+        each(found, table, |key, _| {
             let (first, rest) = split_digest(&key[1..])?;
             let digest = keys::take_digest(rest).map_or(first.clone(), |(block, _)| block);
             change(to, |apply| apply.restore_block(&digest, &first))
@@ -186,9 +179,9 @@ pub(crate) fn prepare(tree: &Tree, command: &pb::Command, survivor: &Survivor) -
 /// Completes the state, which ends at the entry `last`.
 pub(crate) fn finish(tree: &Tree, last: pb::LogId, survivor: &Survivor) -> io::Result<()> {
     change(tree, |apply| {
-        let applied: pb::Applied = apply.tx.message(keys::APPLIED)?.unwrap_or_default();
-        apply.tx.put_message(
-            keys::APPLIED.to_vec(),
+        let applied = apply.tx.get(keys::APPLIED)?.unwrap_or_default();
+        apply.tx.put(
+            keys::APPLIED,
             &pb::Applied {
                 last: Some(last),
                 ..applied
@@ -204,13 +197,13 @@ pub(crate) fn make_private(tree: &Tree) -> io::Result<Vec<String>> {
     change(tree, |apply| {
         let mut prefixes = Vec::new();
         for (key, value) in apply.tx.scan(keys::POLICIES)? {
-            let mut policy: pb::PolicyRecord = decode("policy", &value)?;
+            let mut policy = value.decode()?;
             let rule = keys::anonymous_networks(&String::from_utf8_lossy(&key[1..]));
             let had_rule = apply.tx.has(&rule)?;
             apply.tx.delete(rule);
             if policy.public.replace(false) == Some(true) || had_rule {
                 prefixes.push(String::from_utf8_lossy(&key[1..]).into_owned());
-                apply.tx.put_message(key, &policy);
+                apply.tx.put(key, &policy);
             }
         }
         Ok(prefixes)
@@ -259,13 +252,13 @@ impl Apply<'_> {
     }
 
     fn ensure_boot(&mut self, node: NodeId, boot: u64, survivor: &Survivor) -> io::Result<()> {
-        if self.tx.has(&keys::removed(node))? {
+        if self.tx.has(keys::removed(node))? {
             return Ok(());
         }
-        let mut record: pb::NodeRecord = self.tx.message(&keys::node(node))?.unwrap_or_default();
+        let mut record = self.tx.get(keys::node(node))?.unwrap_or_default();
         record.node.get_or_insert_with(|| survivor.member.clone());
         record.boot = record.boot.max(boot);
-        self.tx.put_message(keys::node(node), &record);
+        self.tx.put(keys::node(node), &record);
         self.start_requests(node, boot).map(drop)
     }
 
@@ -275,12 +268,12 @@ impl Apply<'_> {
         if self.tx.has(&key)? {
             return Ok(true);
         }
-        if !self.tx.has(&keys::manifest(digest))? {
-            let Some(bytes) = found.get(&keys::manifest_bytes(digest))? else {
+        if !self.tx.has(keys::manifest(digest))? {
+            let Some(bytes) = keys::read(found, keys::manifest_bytes(digest))? else {
                 return Ok(false);
             };
             let Some(manifest) =
-                record(found, &keys::manifest(digest))?.or_else(|| parse_manifest(&bytes))
+                keys::read(found, keys::manifest(digest))?.or_else(|| parse_manifest(&bytes))
             else {
                 return Ok(false);
             };
@@ -289,17 +282,14 @@ impl Apply<'_> {
                 absent: Vec::new(),
                 ..manifest
             };
-            self.tx.put_message(keys::manifest(digest), &manifest);
-            self.tx.put(keys::manifest_bytes(digest), bytes);
+            self.tx.put(keys::manifest(digest), &manifest);
+            self.tx.put(keys::manifest_bytes(digest), &bytes);
         }
         let manifest = self.manifest_record(digest)?;
-        let mut linked: pb::RepositoryManifestRecord = record(found, &key)?.unwrap_or_default();
+        let mut linked = keys::read(found, &key)?.unwrap_or_default();
         let mut absent = digests(&linked.absent);
         for blob in blobs(&manifest) {
-            if found
-                .get(&keys::missing_in(repository, &blob, digest))?
-                .is_some()
-            {
+            if keys::read(found, keys::missing_in(repository, &blob, digest))?.is_some() {
                 absent.insert(blob);
             }
         }
@@ -324,12 +314,11 @@ impl Apply<'_> {
                 ..Default::default()
             };
             self.tx
-                .put_message(key.clone(), &record(found, &key)?.unwrap_or(unknown));
+                .put(&key, &keys::read(found, &key)?.unwrap_or(unknown));
         } else {
             self.add_parent_records(&place, &digests(&manifest.children));
             if let Ok(subject) = manifest.subject.parse() {
-                self.tx
-                    .put(keys::referrer(repository, &subject, digest), Vec::new());
+                self.tx.mark(keys::referrer(repository, &subject, digest));
             }
         }
         Ok(true)
@@ -339,7 +328,7 @@ impl Apply<'_> {
     fn restore_block(&mut self, digest: &Digest, part: &Digest) -> io::Result<()> {
         let mut block = self.block(digest)?.unwrap_or_default();
         block.parts.push(part.to_string());
-        self.tx.put_json(keys::block(digest), &block)?;
+        self.tx.put(keys::block(digest), &block);
         self.store_block(digest, block)
     }
 
@@ -358,15 +347,14 @@ impl Apply<'_> {
         if !self.relink(found, repository, &digest)? {
             return Ok(false);
         }
-        self.tx.put_message(keys::tag(repository, tag), record);
-        self.tx
-            .put(keys::tag_of(repository, &digest, tag), Vec::new());
+        self.tx.put(keys::tag(repository, tag), record);
+        self.tx.mark(keys::tag_of(repository, &digest, tag));
         self.count_tag(repository, tag, true).map(|()| true)
     }
 
     /// Adds a manifest that is in no repository to [`LOST_AND_FOUND`].
     fn keep_orphan(&mut self, found: &Tree, digest: &Digest) -> io::Result<()> {
-        if self.tx.has(&keys::manifest(digest))? {
+        if self.tx.has(keys::manifest(digest))? {
             return Ok(());
         }
         let policy = pb::PolicyRecord {
@@ -374,7 +362,7 @@ impl Apply<'_> {
             untagged_days: Some(0),
             ..Default::default()
         };
-        self.tx.put_message(keys::policy(LOST_AND_FOUND), &policy);
+        self.tx.put(keys::policy(LOST_AND_FOUND), &policy);
         self.relink(found, LOST_AND_FOUND, digest).map(drop)
     }
 }

@@ -14,7 +14,7 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::model::secret::{HasSecrets, Secret, split_ciphertext};
-use crate::state::keys;
+use crate::state::keys::{self, Proto, Table};
 use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::refusal;
 
@@ -29,24 +29,26 @@ type Visitor<'a> = &'a mut dyn FnMut(Secret);
 /// Passes the secrets of an encoded record to a visitor, and encodes the record again.
 type Rewrite = fn(&[u8], Visitor) -> io::Result<Vec<u8>>;
 
-/// The key prefix, the command and the type of each kind of record with secrets.
-const KINDS: [(&[u8], &str, Rewrite); 7] = [
-    (keys::CA, "certs", rewrite::<pb::CaRecord>),
-    (
-        keys::SIGNING_KEYS,
-        "signing-key",
-        rewrite::<pb::SigningKeyRecord>,
-    ),
-    (keys::UPSTREAMS, "upstream", rewrite::<pb::UpstreamRecord>),
-    (
-        keys::REPLICATION_RULES,
-        "replication",
-        rewrite::<pb::ReplicationRuleRecord>,
-    ),
-    (keys::PROVIDERS, "provider", rewrite::<pb::ProviderRecord>),
-    (keys::WEBHOOKS, "webhook", rewrite::<pb::WebhookRecord>),
-    (keys::SCANNERS, "scanner", rewrite::<pb::ScannerRecord>),
+/// The key prefix and the command of a table with secrets, and the function for its records.
+type Kind = (&'static [u8], &'static str, Rewrite);
+
+/// The tables with secrets. `EncryptSecrets` lists its values in this order, so it must not change.
+const KINDS: [Kind; 7] = [
+    kind(keys::CA, "certs"),
+    kind(keys::SIGNING_KEYS, "signing-key"),
+    kind(keys::UPSTREAMS, "upstream"),
+    kind(keys::REPLICATION_RULES, "replication"),
+    kind(keys::PROVIDERS, "provider"),
+    kind(keys::WEBHOOKS, "webhook"),
+    kind(keys::SCANNERS, "scanner"),
 ];
+
+const fn kind<T: Message + Default + HasSecrets>(
+    table: Table<Proto<T>>,
+    command: &'static str,
+) -> Kind {
+    (table.prefix(), command, rewrite::<T>)
+}
 
 fn rewrite<T: Message + Default + HasSecrets>(value: &[u8], visit: Visitor) -> io::Result<Vec<u8>> {
     let mut record: T = decode("state record", value)?;
@@ -65,12 +67,14 @@ const BODY_SEPARATOR: &str = ": ";
 
 /// Returns whether a pair of the state has a secret in plain text, or a response that may quote one.
 pub(crate) fn has_plain_text(key: &[u8], value: &[u8]) -> bool {
-    let response = if key.starts_with(keys::WEBHOOKS) {
-        decode::<pb::WebhookRecord>("webhook", value)
+    let response = if keys::WEBHOOKS.owns(key) {
+        keys::WEBHOOKS
+            .decode(value)
             .ok()
             .and_then(|it| Some(it.trouble?.answer))
-    } else if key.starts_with(keys::REJECTED_EVENTS) {
-        decode::<pb::RejectedEventRecord>("rejected event", value)
+    } else if keys::REJECTED_EVENTS.owns(key) {
+        keys::REJECTED_EVENTS
+            .decode(value)
             .ok()
             .map(|it| it.response)
     } else {
@@ -127,23 +131,30 @@ pub(crate) fn of_command(body: &mut Body) -> Vec<(Vec<u8>, Vec<Secret<'_>>)> {
         ($kind:ident, $value:expr) => {
             match $value {
                 $kind::PutUpstream(put) => {
-                    Some((keys::upstream(&put.name), put.upstream.secrets()))
+                    Some((keys::upstream(&put.name).into(), put.upstream.secrets()))
                 }
                 $kind::PutProvider(put) => {
-                    Some((keys::provider(&put.name), put.provider.secrets()))
+                    Some((keys::provider(&put.name).into(), put.provider.secrets()))
                 }
-                $kind::PutWebhook(put) => Some((keys::webhook(&put.name), put.webhook.secrets())),
-                $kind::PutScanner(put) => Some((keys::scanner(&put.name), put.scanner.secrets())),
-                $kind::PutReplicationRule(put) => {
-                    Some((keys::replication_rule(&put.name), put.settings.secrets()))
+                $kind::PutWebhook(put) => {
+                    Some((keys::webhook(&put.name).into(), put.webhook.secrets()))
                 }
+                $kind::PutScanner(put) => {
+                    Some((keys::scanner(&put.name).into(), put.scanner.secrets()))
+                }
+                $kind::PutReplicationRule(put) => Some((
+                    keys::replication_rule(&put.name).into(),
+                    put.settings.secrets(),
+                )),
                 _ => None,
             }
         };
     }
     match body {
-        Body::PutCa(put) => vec![(keys::CA.to_vec(), put.secrets())],
-        Body::PutSigningKey(put) => vec![(keys::signing_key(&put.kid), put.record.secrets())],
+        Body::PutCa(put) => vec![(keys::CA.into(), put.secrets())],
+        Body::PutSigningKey(put) => {
+            vec![(keys::signing_key(&put.kid).into(), put.record.secrets())]
+        }
         Body::ApplyConfiguration(apply) => {
             let steps = apply.steps.iter_mut().flat_map(|step| &mut step.body);
             steps.filter_map(|step| of_object!(Step, step)).collect()
@@ -161,21 +172,21 @@ impl Apply<'_> {
     ) -> io::Result<Vec<u8>> {
         let mut fingerprint = Sha256::new();
         for (prefix, _, rewrite) in KINDS {
-            for (key, value) in self.tx.scan(prefix)? {
-                let value = rewrite(&value, &mut |secret| {
+            for (key, value) in self.tx.scan(keys::untyped(prefix))? {
+                let value = rewrite(&value.into_value()?, &mut |secret| {
                     for part in [&key[..], secret.field.as_bytes(), secret.get()] {
                         fingerprint.update(Sha256::digest(part));
                     }
                     visit(&key, secret);
                 })?;
-                self.tx.put(key, value);
+                self.tx.put(key, &value.into());
             }
         }
         Ok(fingerprint.finalize().to_vec())
     }
 
     fn encryption(&self) -> io::Result<Option<pb::EncryptionRecord>> {
-        self.tx.message(keys::ENCRYPTION)
+        self.tx.get(keys::ENCRYPTION)
     }
 
     /// Returns whether `body` has a secret that the current key has not encrypted. The entry must
@@ -192,7 +203,7 @@ impl Apply<'_> {
         let is_refused = secrets.any(|secret| secret.key_id() != Some(&record.key_id));
         if is_refused {
             record.erase_up_to = self.index;
-            self.tx.put_message(keys::ENCRYPTION.to_vec(), &record);
+            self.tx.put(keys::ENCRYPTION, &record);
         }
         Ok(is_refused)
     }
@@ -202,7 +213,7 @@ impl Apply<'_> {
         if command.erased_up_to > 0 {
             if command.erased_up_to == record.erase_up_to {
                 (record.erase_up_to, record.previous_keys) = (0, Vec::new());
-                self.tx.put_message(keys::ENCRYPTION.to_vec(), &record);
+                self.tx.put(keys::ENCRYPTION, &record);
             }
             return Ok(DONE);
         }
@@ -228,7 +239,7 @@ impl Apply<'_> {
             if apply.tx.has(keys::CLUSTER)? {
                 record.erase_up_to = apply.index;
             }
-            apply.tx.put_message(keys::ENCRYPTION.to_vec(), &record);
+            apply.tx.put(keys::ENCRYPTION, &record);
             Ok(DONE)
         })
     }
@@ -238,18 +249,18 @@ impl Apply<'_> {
         let shorten =
             |text: &mut String| text.truncate(text.find(BODY_SEPARATOR).unwrap_or(text.len()));
         for (key, value) in self.tx.scan(keys::WEBHOOKS)? {
-            let mut record: pb::WebhookRecord = decode("webhook", &value)?;
+            let mut record = value.decode()?;
             if let Some(trouble) = &mut record.trouble {
                 shorten(&mut trouble.answer);
             }
-            self.tx.put_message(key, &record);
+            self.tx.put(key, &record);
         }
         for (key, value) in self.tx.scan(keys::REJECTED_EVENTS)? {
-            let mut record: pb::RejectedEventRecord = decode("rejected event", &value)?;
+            let mut record = value.decode()?;
             shorten(&mut record.response);
-            self.tx.put_message(key, &record);
+            self.tx.put(key, &record);
         }
-        self.tx.delete(keys::UNREDACTED.to_vec());
+        self.tx.delete(keys::UNREDACTED);
         Ok(())
     }
 
@@ -257,10 +268,10 @@ impl Apply<'_> {
     /// credentials that an operator must enter again, and [`LOST_CA`].
     pub(crate) fn discard_secrets(&mut self) -> io::Result<Vec<String>> {
         let mut lost = Vec::from_iter(self.tx.has(keys::CA)?.then(|| LOST_CA.to_owned()));
-        for prefix in [keys::CA, keys::SIGNING_KEYS, keys::ENCRYPTION] {
-            for (key, _) in self.tx.scan(prefix)? {
-                self.tx.delete(key);
-            }
+        self.tx.delete(keys::CA);
+        self.tx.delete(keys::ENCRYPTION);
+        for (key, _) in self.tx.scan(keys::SIGNING_KEYS)? {
+            self.tx.delete(key);
         }
         self.rewrite_secrets(|key, mut secret| {
             lost.push(describe(key, &secret));
@@ -275,22 +286,22 @@ impl Apply<'_> {
         })?;
         // Failed logins could lock the accounts at the other registries.
         for (key, value) in self.tx.scan(keys::REPLICATION_RULES)? {
-            let mut rule: pb::ReplicationRuleRecord = decode("replication rule", &value)?;
+            let mut rule = value.decode()?;
             if let Some(settings) = rule
                 .settings
                 .as_mut()
                 .filter(|settings| !settings.password.is_empty())
             {
                 (settings.paused, rule.run, rule.requested_at_ms) = (true, None, 0);
-                self.tx.put_message(key, &rule);
+                self.tx.put(key, &rule);
             }
         }
         for (key, value) in self.tx.scan(keys::UPSTREAMS)? {
-            let mut upstream: pb::UpstreamRecord = decode("upstream", &value)?;
+            let mut upstream = value.decode()?;
             // Without a user, ECR would switch to the identity of the node.
             if upstream.ecr.is_none() {
                 (upstream.user, upstream.password) = Default::default();
-                self.tx.put_message(key, &upstream);
+                self.tx.put(key, &upstream);
             }
         }
         Ok(lost)

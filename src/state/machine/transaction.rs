@@ -11,18 +11,17 @@ use std::ops::Bound;
 use std::rc::Rc;
 
 use bytes::Bytes;
-use prost::Message;
-use serde::Serialize;
-use serde::de::DeserializeOwned;
 
-use crate::db::decode::{decode, decode_json};
 use crate::db::kv::batch::{Batch, Pair};
 use crate::db::kv::tree::Tree;
-use crate::state::keys;
+use crate::state::keys::{self, Codec, Empty, Key, Stored, TableKey};
 use crate::state::machine::hash::StateHash;
 
 /// Buffered writes, where `None` is a deletion. Sorted, so that equal entries yield equal batches.
 type Writes = BTreeMap<Vec<u8>, Option<Bytes>>;
+
+/// Keys with their values, in key order.
+type Rows<C> = Vec<(Key<C>, Stored<C>)>;
 
 /// The state that an entry starts from: a tree plus the writes of earlier entries that are not
 /// stored yet. Nothing else may write to the tree while this exists.
@@ -115,6 +114,13 @@ fn overlay_writes(found: &mut BTreeMap<Vec<u8>, Bytes>, writes: &Writes, prefix:
     }
 }
 
+fn typed<C: Codec>(pairs: Vec<(Vec<u8>, Bytes)>) -> Rows<C> {
+    let pairs = pairs.into_iter();
+    pairs
+        .map(|(key, value)| (Key::new(key), Stored::new(value)))
+        .collect()
+}
+
 impl<'a> Transaction<'a> {
     pub fn new(before: &'a Pending<'a>) -> Transaction<'a> {
         Transaction {
@@ -123,58 +129,82 @@ impl<'a> Transaction<'a> {
         }
     }
 
-    pub fn get(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
+    fn bytes(&self, key: &[u8]) -> io::Result<Option<Bytes>> {
         match self.writes.get(key) {
             Some(value) => Ok(value.clone()),
             None => self.before.get(key),
         }
     }
 
-    pub fn has(&self, key: &[u8]) -> io::Result<bool> {
-        Ok(self.get(key)?.is_some())
+    pub fn get<C: Codec>(&self, key: impl TableKey<Codec = C>) -> io::Result<Option<C::Value>> {
+        self.bytes(key.as_ref())?.map(C::decode_owned).transpose()
     }
 
-    /// Reads and decodes a protobuf record.
-    pub fn message<T: Message + Default>(&self, key: &[u8]) -> io::Result<Option<T>> {
-        self.get(key)?
-            .map(|bytes| decode("state record", &bytes))
-            .transpose()
+    pub fn has(&self, key: impl AsRef<[u8]>) -> io::Result<bool> {
+        Ok(self.bytes(key.as_ref())?.is_some())
     }
 
-    pub fn put(&mut self, key: Vec<u8>, value: impl Into<Bytes>) {
-        self.writes.insert(key, Some(value.into()));
+    /// Returns whether any key starts with `prefix`.
+    pub fn has_any(&self, prefix: impl AsRef<[u8]>) -> io::Result<bool> {
+        Ok(!self.page_of_bytes(prefix.as_ref(), &[], 1)?.is_empty())
+    }
+
+    pub fn put<C: Codec>(&mut self, key: impl TableKey<Codec = C>, value: &C::Input) {
+        self.writes.insert(key.into(), Some(C::encode(value)));
     }
 
     /// Like [`Self::put`], for a key that the caller knows is absent. This saves a store lookup.
-    pub fn put_new(&mut self, key: Vec<u8>, value: impl Into<Bytes>) {
-        debug_assert!(matches!(self.get(&key), Ok(None)), "key already exists");
+    pub fn put_new<C: Codec>(&mut self, key: Key<C>, value: &C::Input) {
+        debug_assert!(matches!(self.has(&key), Ok(false)), "key already exists");
         let mut read = self.before.read_cache.borrow_mut();
-        read.entry(key.clone()).or_insert(None);
+        read.entry(key.to_vec()).or_insert(None);
         drop(read);
         self.put(key, value);
     }
 
-    pub fn put_message(&mut self, key: Vec<u8>, message: &impl Message) {
-        self.put(key, message.encode_to_vec());
+    /// Like [`Self::put`], for a value that must keep its exact bytes.
+    pub fn put_stored<C: Codec>(&mut self, key: Key<C>, value: Stored<C>) {
+        self.writes.insert(key.into(), Some(value.into_bytes()));
     }
 
-    /// Reads a record that [`Self::put_json`] wrote.
-    pub(crate) fn json<T: DeserializeOwned>(&self, key: &[u8]) -> io::Result<Option<T>> {
-        self.get(key)?.as_deref().map(decode_json).transpose()
+    /// Stores a key that has no value.
+    pub fn mark(&mut self, key: impl TableKey<Codec = Empty>) {
+        self.put(key, &());
     }
 
-    /// Stores a record of a private type. The state hash covers the names and order of its fields.
-    pub(crate) fn put_json(&mut self, key: Vec<u8>, record: &impl Serialize) -> io::Result<()> {
-        self.put(key, serde_json::to_vec(record)?);
-        Ok(())
-    }
-
-    pub fn delete(&mut self, key: Vec<u8>) {
-        self.writes.insert(key, None);
+    pub fn delete(&mut self, key: impl Into<Vec<u8>>) {
+        self.writes.insert(key.into(), None);
     }
 
     /// Returns all pairs under `prefix`, in key order.
-    pub fn scan(&self, prefix: &[u8]) -> io::Result<Vec<(Vec<u8>, Bytes)>> {
+    pub fn scan<C: Codec>(&self, prefix: impl TableKey<Codec = C>) -> io::Result<Rows<C>> {
+        self.scan_bytes(prefix.as_ref()).map(typed)
+    }
+
+    /// Returns the first `limit` pairs under `prefix` after the key `after`, or all if there are
+    /// fewer. Unlike [`Self::page`], the result is the same on every node, however it batches
+    /// entries.
+    pub fn first<C: Codec>(
+        &self,
+        prefix: impl TableKey<Codec = C>,
+        after: &[u8],
+        limit: usize,
+    ) -> io::Result<Rows<C>> {
+        self.first_bytes(prefix.as_ref(), after, limit).map(typed)
+    }
+
+    /// Returns about `limit` pairs under `prefix` after the key `after`, in key order. The exact
+    /// number depends on buffered writes. The result is empty only if there are no more pairs.
+    pub fn page<C: Codec>(
+        &self,
+        prefix: impl TableKey<Codec = C>,
+        after: &[u8],
+        limit: usize,
+    ) -> io::Result<Rows<C>> {
+        self.page_of_bytes(prefix.as_ref(), after, limit).map(typed)
+    }
+
+    fn scan_bytes(&self, prefix: &[u8]) -> io::Result<Vec<(Vec<u8>, Bytes)>> {
         let stored = self.before.scan(prefix)?;
         let pairs = stored.iter().cloned();
         // Collecting would sort the pairs again.
@@ -185,10 +215,7 @@ impl<'a> Transaction<'a> {
         Ok(found.into_iter().collect())
     }
 
-    /// Returns the first `limit` pairs under `prefix` after the key `after`, or all if there are
-    /// fewer. Unlike [`Self::page`], the result is the same on every node, however it batches
-    /// entries.
-    pub fn first(
+    fn first_bytes(
         &self,
         prefix: &[u8],
         after: &[u8],
@@ -197,7 +224,7 @@ impl<'a> Transaction<'a> {
         let mut found: Vec<(Vec<u8>, Bytes)> = Vec::new();
         while found.len() < limit {
             let after = found.last().map_or(after, |(key, _)| key);
-            let page = self.page(prefix, after, limit - found.len())?;
+            let page = self.page_of_bytes(prefix, after, limit - found.len())?;
             if page.is_empty() {
                 break;
             }
@@ -207,9 +234,7 @@ impl<'a> Transaction<'a> {
         Ok(found)
     }
 
-    /// Returns about `limit` pairs under `prefix` after the key `after`, in key order. The exact
-    /// number depends on buffered writes. The result is empty only if there are no more pairs.
-    pub fn page(
+    fn page_of_bytes(
         &self,
         prefix: &[u8],
         after: &[u8],
@@ -241,7 +266,7 @@ impl<'a> Transaction<'a> {
 
     /// Returns the entry's writes and the new state hash. Omits writes that change nothing.
     pub fn finish(self) -> io::Result<Batch> {
-        let mut hash = StateHash::read(self.before.get(keys::HASH)?)?;
+        let mut hash = StateHash::read(self.before.get(keys::HASH.prefix())?)?;
         let mut batch = Batch {
             writes: Vec::with_capacity(self.writes.len() + 1),
         };
@@ -259,7 +284,7 @@ impl<'a> Transaction<'a> {
             let replaces = Some(before.as_ref().map_or(0, Bytes::len));
             batch.write(key, value, replaces);
         }
-        batch.put(keys::HASH, hash.as_bytes().to_vec());
+        batch.put(keys::HASH.prefix(), hash.as_bytes().to_vec());
         Ok(batch)
     }
 }

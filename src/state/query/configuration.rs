@@ -11,7 +11,7 @@ use crate::state::query::view::View;
 impl View {
     /// Returns whether `ApplyConfiguration` created the object that is stored at `key`.
     pub(crate) fn is_managed(&self, key: &[u8]) -> io::Result<bool> {
-        Ok(self.tree.get(&keys::managed(key))?.is_some())
+        self.has(keys::managed(key))
     }
 
     /// Returns the state as it would be after `command`, or else the refusal, with the position of

@@ -9,7 +9,7 @@ use crate::state::query::view::View;
 impl View {
     /// Returns the last probes of the report `name`, whatever their age.
     pub(crate) fn path_record(&self, name: &str) -> io::Result<PathRecord> {
-        Ok(self.json(&keys::consumer_paths(name))?.unwrap_or_default())
+        Ok(self.get(keys::consumer_paths(name))?.unwrap_or_default())
     }
 
     /// Returns every cluster that has a report, in name order.

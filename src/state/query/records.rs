@@ -10,7 +10,7 @@ use crate::db::decode::invalid;
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::model::secret::HasSecrets;
-use crate::state::keys;
+use crate::state::keys::{self, Proto, Table};
 use crate::state::query::view::View;
 
 impl pb::ManifestRecord {
@@ -33,33 +33,33 @@ impl pb::ManifestRecord {
 impl View {
     /// Returns the manifests that an index lists, or none if `index` is something else.
     pub(super) fn children_of(&self, index: &Digest) -> io::Result<Vec<Digest>> {
-        let record: Option<pb::ManifestRecord> = self.message(&keys::manifest(index))?;
+        let record = self.get(keys::manifest(index))?;
         record.unwrap_or_default().child_digests()
     }
 
-    /// Decrypts and parses the object `name` under the key prefix `kind`.
+    /// Decrypts and parses the object `name` of `table`.
     pub(super) fn object<R: Message + Default + HasSecrets, T, E: Display>(
         &self,
-        kind: &[u8],
+        table: Table<Proto<R>>,
         name: &str,
         parse: fn(&str, R) -> Result<T, E>,
     ) -> io::Result<Option<T>> {
-        let record = self.message(&[kind, name.as_bytes()].concat())?;
+        let record = self.get(table.key(name.as_bytes()))?;
         record
-            .map(|record| parse(name, self.decrypted(kind, name, record)).map_err(invalid))
+            .map(|record| parse(name, self.decrypted(table, name, record)).map_err(invalid))
             .transpose()
     }
 
-    /// Like [`Self::object`], for all objects of the kind.
+    /// Like [`Self::object`], for all objects of the table.
     pub(super) fn objects<R: Message + Default + HasSecrets, T, E: Display>(
         &self,
-        kind: &[u8],
+        table: Table<Proto<R>>,
         parse: fn(&str, R) -> Result<T, E>,
     ) -> io::Result<Vec<T>> {
-        let records = self.records(kind, "state record")?.into_iter();
+        let records = self.records(table)?.into_iter();
         records
             .map(|(name, record)| {
-                parse(&name, self.decrypted(kind, &name, record)).map_err(invalid)
+                parse(&name, self.decrypted(table, &name, record)).map_err(invalid)
             })
             .collect()
     }

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use crate::db::decode::decode_json;
 use crate::model::access::Rights;
 use crate::model::consumer::Consumer;
 use crate::model::oci::{Digest, ImageName, RepositoryName, children_of};
@@ -18,25 +17,22 @@ const MAX_WAIT_MS: u64 = 3_600_000;
 
 impl View {
     pub(crate) fn running_cache(&self, upstream: &str) -> io::Result<RunningCache> {
-        Ok(self
-            .json(&keys::running_cache(upstream))?
-            .unwrap_or_default())
+        Ok(self.get(keys::running_cache(upstream))?.unwrap_or_default())
     }
 
     /// Returns the token servers in other domains that may receive the upstream's credentials.
     pub(crate) fn token_hosts(&self, upstream: &str) -> io::Result<Vec<String>> {
-        Ok(self.json(&keys::token_hosts(upstream))?.unwrap_or_default())
+        Ok(self.get(keys::token_hosts(upstream))?.unwrap_or_default())
     }
 
     /// Returns whether the upstream logs in with each node's Azure workload identity.
     pub(crate) fn uses_acr_login(&self, upstream: &str) -> io::Result<bool> {
-        Ok(self.json(&keys::acr_login(upstream))?.unwrap_or_default())
+        Ok(self.get(keys::acr_login(upstream))?.unwrap_or_default())
     }
 
     pub(crate) fn running_images(&self, report: &str) -> io::Result<Vec<RunningRecord>> {
-        self.tree
-            .scan(&keys::running_image(report, ""))
-            .map(|pair| decode_json(&pair?.1))
+        self.scan(keys::running_image(report, ""))
+            .map(|pair| pair?.1.decode())
             .collect()
     }
 

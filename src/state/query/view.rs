@@ -4,16 +4,16 @@ use std::io;
 
 use bytes::Bytes;
 use prost::Message;
-use serde::de::DeserializeOwned;
 
-use crate::db::decode::{decode, decode_json, invalid};
+use crate::db::decode::invalid;
+use crate::db::kv::batch::Pair;
 use crate::db::kv::paging::paged;
 use crate::db::kv::tree::Tree;
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::RegionName;
 use crate::state::keyring::Keyring;
-use crate::state::keys;
+use crate::state::keys::{self, Codec, PartOf, Proto, Row, Stored, Table, TableKey};
 use crate::state::machine::applied::state_hash;
 use crate::state::machine::version;
 
@@ -53,6 +53,12 @@ struct LastApplied {
     last: Option<pb::LogId>,
 }
 
+impl PartOf<pb::Applied> for LastApplied {}
+
+fn typed<C: Codec>((key, value): Pair) -> Row<C> {
+    (key, Stored::new(value))
+}
+
 impl View {
     pub fn new(tree: Tree) -> View {
         View::with_keyring(tree, Keyring::default())
@@ -62,25 +68,78 @@ impl View {
         View { tree, keyring }
     }
 
-    /// Reads and decodes the protobuf record at `key`.
-    pub(super) fn message<T: Message + Default>(&self, key: &[u8]) -> io::Result<Option<T>> {
-        self.tree
-            .get(key)?
-            .map(|bytes| decode("state record", &bytes))
-            .transpose()
+    pub(crate) fn get<C: Codec>(
+        &self,
+        key: impl TableKey<Codec = C>,
+    ) -> io::Result<Option<C::Value>> {
+        keys::read(&self.tree, key)
     }
 
-    pub(super) fn json<T: DeserializeOwned>(&self, key: &[u8]) -> io::Result<Option<T>> {
-        self.tree.get(key)?.as_deref().map(decode_json).transpose()
+    /// Like [`Self::get`], for only the fields of `P`.
+    pub(super) fn get_part<M, P: PartOf<M>>(
+        &self,
+        key: impl TableKey<Codec = Proto<M>>,
+    ) -> io::Result<Option<P>> {
+        let bytes = self.tree.get(key.as_ref())?;
+        bytes.map(P::decode_part).transpose()
+    }
+
+    /// Like [`Self::get`], without decoding the value.
+    pub(super) fn stored<C: Codec>(
+        &self,
+        key: impl TableKey<Codec = C>,
+    ) -> io::Result<Option<Stored<C>>> {
+        Ok(self.tree.get(key.as_ref())?.map(Stored::new))
+    }
+
+    pub(super) fn has(&self, key: impl AsRef<[u8]>) -> io::Result<bool> {
+        Ok(self.tree.get(key.as_ref())?.is_some())
+    }
+
+    /// Returns whether any key starts with `prefix`.
+    pub(super) fn has_any(&self, prefix: impl AsRef<[u8]>) -> io::Result<bool> {
+        self.tree.has_prefix(prefix.as_ref())
+    }
+
+    /// Returns up to `limit` pairs under `prefix` after the key `after`, in key order.
+    pub(super) fn page<C: Codec>(
+        &self,
+        prefix: impl TableKey<Codec = C>,
+        after: Option<&[u8]>,
+        limit: usize,
+    ) -> io::Result<Vec<Row<C>>> {
+        let pairs = self.tree.prefix_page(prefix.as_ref(), after, limit)?;
+        Ok(pairs.into_iter().map(typed).collect())
+    }
+
+    /// Returns all pairs under `prefix`, from one state.
+    pub(super) fn all<C: Codec>(
+        &self,
+        prefix: impl TableKey<Codec = C>,
+    ) -> io::Result<Vec<Row<C>>> {
+        self.page(prefix, None, usize::MAX)
+    }
+
+    /// Like [`Self::all`], but reads one page at a time.
+    pub(super) fn scan<C: Codec>(
+        &self,
+        prefix: impl TableKey<Codec = C>,
+    ) -> impl Iterator<Item = io::Result<Row<C>>> {
+        let pairs = paged(move |last: Option<&Pair>, limit| {
+            let after = last.map(|(key, _)| &key[..]);
+            self.tree.prefix_page(prefix.as_ref(), after, limit)
+        });
+        pairs.map(|pair| pair.map(typed))
     }
 
     /// Returns a page of the keys under `prefix`, as strings with the prefix removed.
     pub(super) fn names(
         &self,
-        prefix: &[u8],
+        prefix: impl AsRef<[u8]>,
         after: Option<&str>,
         limit: usize,
     ) -> io::Result<Vec<String>> {
+        let prefix = prefix.as_ref();
         let after = after.map(|after| [prefix, after.as_bytes()].concat());
         let pairs = self.tree.prefix_page(prefix, after.as_deref(), limit)?;
         let name = |key: &Bytes| String::from_utf8(key[prefix.len()..].to_vec()).map_err(invalid);
@@ -88,7 +147,10 @@ impl View {
     }
 
     /// Like [`Self::names`], for all keys under `prefix`.
-    pub(super) fn all_names(&self, prefix: Vec<u8>) -> impl Iterator<Item = io::Result<String>> {
+    pub(super) fn all_names(
+        &self,
+        prefix: impl AsRef<[u8]>,
+    ) -> impl Iterator<Item = io::Result<String>> {
         paged(move |last: Option<&String>, limit| {
             self.names(&prefix, last.map(String::as_str), limit)
         })
@@ -107,22 +169,17 @@ impl View {
         digests.collect()
     }
 
-    /// Returns all records under `prefix`, each with the rest of its key, in byte order. `kind`
-    /// names the record type in decoding errors.
-    pub(super) fn records<T>(&self, prefix: &[u8], kind: &str) -> io::Result<Vec<(String, T)>>
-    where
-        T: Message + Default,
-    {
-        let record = |(key, value): &(Bytes, Bytes)| {
-            let name = String::from_utf8(key[prefix.len()..].to_vec()).map_err(invalid)?;
-            Ok((name, decode(kind, value)?))
+    /// Returns all records of a table whose keys are names, each with its name, in byte order.
+    pub(super) fn records<C: Codec>(&self, table: Table<C>) -> io::Result<Vec<(String, C::Value)>> {
+        let record = |(key, value): Row<C>| {
+            let name = String::from_utf8(key[1..].to_vec()).map_err(invalid)?;
+            Ok((name, value.into_value()?))
         };
-        let pairs = self.tree.all(prefix)?;
-        pairs.iter().map(record).collect()
+        self.all(table)?.into_iter().map(record).collect()
     }
 
     pub fn applied_index(&self) -> io::Result<u64> {
-        let applied: Option<LastApplied> = self.message(keys::APPLIED)?;
+        let applied: Option<LastApplied> = self.get_part(keys::APPLIED)?;
         Ok(applied.and_then(|it| it.last).unwrap_or_default().index)
     }
 
@@ -139,11 +196,11 @@ impl View {
 
     /// Returns the cluster record, or the default record before the cluster is created.
     pub(super) fn cluster_record(&self) -> io::Result<pb::ClusterRecord> {
-        Ok(self.message(keys::CLUSTER)?.unwrap_or_default())
+        Ok(self.get(keys::CLUSTER)?.unwrap_or_default())
     }
 
     pub fn cluster(&self) -> io::Result<Option<Cluster>> {
-        let record: Option<pb::ClusterRecord> = self.message(keys::CLUSTER)?;
+        let record = self.get(keys::CLUSTER)?;
         Ok(record.map(|record| Cluster {
             cluster_id: record.cluster_id,
             lineage: record.lineage,
@@ -167,16 +224,13 @@ impl View {
 
     /// Returns log time, a clock that advances only through the leader's `Tick` entries.
     pub fn log_time_ms(&self) -> io::Result<u64> {
-        Ok(self
-            .message::<pb::TimeRecord>(keys::TIME)?
-            .unwrap_or_default()
-            .now_ms)
+        Ok(self.get(keys::TIME)?.unwrap_or_default().now_ms)
     }
 
     /// Returns the highest command version that may be proposed, or `None` before the cluster is
     /// created.
     pub(crate) fn cluster_version(&self) -> io::Result<Option<u32>> {
-        let record: Option<pb::ClusterRecord> = self.message(keys::CLUSTER)?;
+        let record = self.get(keys::CLUSTER)?;
         Ok(record.as_ref().map(version::of_cluster))
     }
 
@@ -192,6 +246,6 @@ impl View {
 
     /// Returns whether records from before cluster version 13 are still being migrated.
     pub(crate) fn is_migrating_provenance(&self) -> io::Result<bool> {
-        Ok(self.tree.get(keys::PROVENANCE_MIGRATION)?.is_some())
+        self.has(keys::PROVENANCE_MIGRATION)
     }
 }

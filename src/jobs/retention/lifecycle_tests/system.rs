@@ -229,8 +229,8 @@ impl System {
             let keys =
                 |kind| Vec::from_iter(system.view.tree.scan(kind).map(|pair| pair.unwrap().0));
             [
-                crate::state::keys::MANIFEST_TAGS,
-                crate::state::keys::REPOSITORY_MANIFESTS,
+                crate::state::keys::MANIFEST_TAGS.prefix(),
+                crate::state::keys::REPOSITORY_MANIFESTS.prefix(),
             ]
             .map(keys)
         };

@@ -13,9 +13,7 @@ use crate::consensus;
 use crate::consensus::offline::salvage::Salvaged;
 use crate::consensus::offline::{lineage, salvage};
 use crate::consensus::{SNAPSHOTS, StartError};
-use crate::db::decode::decode;
 use crate::db::kv::OpenError;
-use crate::model::proto::state::v1 as pb;
 use crate::net::certs::Store;
 use crate::node::backup::error::Error;
 use crate::node::backup::images::ImageList;
@@ -178,11 +176,11 @@ async fn build(
     let facts = || {
         let tags = view
             .tree
-            .scan(keys::TAGS)
+            .scan(keys::TAGS.prefix())
             .try_fold(0, |count, pair| pair.map(|_| count + 1))?;
-        let orphans = view.tree.get(&keys::repository(LOST_AND_FOUND))?;
-        let orphans: pb::RepositoryRecord =
-            decode("repository record", &orphans.unwrap_or_default())?;
+        let orphans = view
+            .get(keys::repository(LOST_AND_FOUND))?
+            .unwrap_or_default();
         io::Result::Ok((view.ca()?.is_some(), tags, orphans.manifests))
     };
     let (has_ca, tags, orphans) = facts().map_err(Error::io("read", staging))?;

@@ -10,7 +10,6 @@
 
 use std::io;
 
-use crate::db::decode::decode;
 use crate::model::access::{AccountName, Grant, GroupName, Pattern, Rights, has_expired};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
@@ -123,11 +122,11 @@ impl CallerAuthority {
 
 impl Apply<'_> {
     pub(crate) fn account(&self, name: &str) -> io::Result<Option<pb::AccountRecord>> {
-        self.tx.message(&keys::account(name))
+        self.tx.get(keys::account(name))
     }
 
     pub(crate) fn store_account(&mut self, name: &str, record: &pb::AccountRecord) {
-        self.tx.put_message(keys::account(name), record);
+        self.tx.put(keys::account(name), record);
     }
 
     /// Returns the account if the caller may change it. Otherwise reports it as unknown, so that
@@ -157,7 +156,7 @@ impl Apply<'_> {
             return Err(refusal.into());
         }
         for group in &record.groups {
-            if group.parse::<GroupName>().is_err() || !self.tx.has(&keys::group(group))? {
+            if group.parse::<GroupName>().is_err() || !self.tx.has(keys::group(group))? {
                 return Err(refusal::unknown("group", group).into());
             }
         }
@@ -189,7 +188,7 @@ impl Apply<'_> {
     /// The stored count ignores removals, so it is an upper bound. The accounts are read only if it
     /// is missing or has reached the limit.
     pub(super) fn count_new_account(&mut self) -> Decision<()> {
-        let count = match self.tx.json::<usize>(keys::ACCOUNT_COUNT)? {
+        let count = match self.tx.get(keys::ACCOUNT_COUNT)? {
             Some(bound) if bound < MAX_ACCOUNTS => bound,
             _ => self.tx.scan(keys::ACCOUNTS)?.len(),
         };
@@ -197,20 +196,19 @@ impl Apply<'_> {
             return Err(refusal::too_many_accounts(MAX_ACCOUNTS).into());
         }
         if self.supports(version::VERSION_WITH_ACCOUNT_COUNT)? {
-            self.tx
-                .put_json(keys::ACCOUNT_COUNT.to_vec(), &(count + 1))?;
+            self.tx.put(keys::ACCOUNT_COUNT, &(count + 1));
         }
         Ok(())
     }
 
     pub fn put_account(&mut self, put: &pb::PutAccount) -> Decision {
         let mut record = self.validate_new_account(put)?;
-        if self.tx.has(&keys::account(&put.name))? {
+        if self.tx.has(keys::account(&put.name))? {
             return Err(refusal::name_taken(&put.name).into());
         }
         self.count_new_account()?;
         // `only_first` asks to create the account only if the registry has none yet.
-        if put.only_first && !self.tx.page(keys::ACCOUNTS, &[], 1)?.is_empty() {
+        if put.only_first && self.tx.has_any(keys::ACCOUNTS)? {
             return Err(refusal::not_first_account().into());
         }
         record.index = self.index;
@@ -224,18 +222,17 @@ impl Apply<'_> {
                 return Err(refusal::secret_in_use().into());
             }
             self.refuse_revoked(&secret.hash)?;
-            self.tx.put(key, put.name.as_bytes().to_vec());
+            self.tx.put(key, &put.name);
         }
         if record.kind() == pb::AccountKind::Ci
             && self.supports(version::VERSION_WITH_COMBINED_IDENTITIES)?
         {
-            self.tx.put(keys::combining_identity(&put.name), Vec::new());
+            self.tx.mark(keys::combining_identity(&put.name));
         }
         if let Some(trust) = &record.ci
             && self.supports(version::VERSION_WITH_ISSUER_INDEX)?
         {
-            self.tx
-                .put(keys::ci_identity(&trust.issuer, &put.name), Vec::new());
+            self.tx.mark(keys::ci_identity(&trust.issuer, &put.name));
         }
         self.store_account(&put.name, &record);
         Ok(DONE)
@@ -247,7 +244,7 @@ impl Apply<'_> {
         self.delete_account_records(&remove.name, &record)?;
         if record.kind() == pb::AccountKind::User {
             for (key, value) in self.tx.scan(keys::ACCOUNTS)? {
-                let other = decode::<pb::AccountRecord>("account", &value)?;
+                let other = value.decode()?;
                 if let Ok(name) = std::str::from_utf8(&key[1..])
                     && other.kind() == pb::AccountKind::Key
                     && other.owner == remove.name
@@ -264,26 +261,21 @@ impl Apply<'_> {
     pub(crate) fn revoke_secret(&mut self, kind: pb::AccountKind, hash: &[u8]) -> io::Result<()> {
         self.tx.delete(keys::secret(hash));
         if kind == pb::AccountKind::Token && self.supports(version::VERSION_WITH_REVOKED_SECRETS)? {
-            self.tx.put(
-                keys::revoked_secret(hash),
-                self.index.to_be_bytes().to_vec(),
-            );
+            self.tx.put(keys::revoked_secret(hash), &self.index);
         }
         Ok(())
     }
 
     /// One `ApplyConfiguration` may move a secret to another account.
     pub(crate) fn refuse_revoked(&self, hash: &[u8]) -> Decision<()> {
-        match self.tx.get(&keys::revoked_secret(hash))? {
-            Some(index) if index[..] != self.index.to_be_bytes() => {
-                Err(refusal::secret_revoked().into())
-            }
+        match self.tx.get(keys::revoked_secret(hash))? {
+            Some(index) if index != self.index => Err(refusal::secret_revoked().into()),
             _ => Ok(()),
         }
     }
 
     fn delete_account_records(&mut self, name: &str, record: &pb::AccountRecord) -> io::Result<()> {
-        for (key, _) in self.tx.scan(&keys::issuer(name, ""))? {
+        for (key, _) in self.tx.scan(keys::issuer(name, ""))? {
             self.tx.delete(key);
         }
         for secret in &record.secrets {
@@ -306,7 +298,7 @@ impl Apply<'_> {
         if self.account(name)?.is_none_or(|record| record.ci.is_none()) {
             return Err(refusal::unknown("CI identity", name).into());
         }
-        self.tx.put_json(keys::ci_session(name), seconds)?;
+        self.tx.put(keys::ci_session(name), seconds);
         Ok(DONE)
     }
 
@@ -372,7 +364,7 @@ impl Apply<'_> {
         for secret in revoked {
             self.revoke_secret(record.kind(), &secret.hash)?;
         }
-        self.tx.put(key, rotate.name.as_bytes().to_vec());
+        self.tx.put(key, &rotate.name);
         self.store_account(&rotate.name, &record);
         Ok(DONE)
     }
@@ -387,37 +379,36 @@ impl Apply<'_> {
         if put.only_first && !stored.is_empty() {
             return Ok(DONE);
         }
-        if put.kid.is_empty() || put.kid.len() > 64 || self.tx.has(&keys::signing_key(&put.kid))? {
+        if put.kid.is_empty() || put.kid.len() > 64 || self.tx.has(keys::signing_key(&put.kid))? {
             return Err(refusal::bad_signing_key_id().into());
         }
         for (key, value) in stored {
-            let mut old: pb::SigningKeyRecord = decode("signing key", &value)?;
+            let mut old = value.decode()?;
             if put.drop_others {
                 self.tx.delete(key);
             } else if old.retired_at_ms == 0 {
                 old.retired_at_ms = record.created_at_ms.max(1);
-                self.tx.put_message(key, &old);
+                self.tx.put(key, &old);
             } else if old.retired_at_ms.saturating_add(RETIRED_KEY_RETENTION_MS)
                 < record.created_at_ms
             {
                 self.tx.delete(key);
             }
         }
-        self.tx.put_message(keys::signing_key(&put.kid), &record);
+        self.tx.put(keys::signing_key(&put.kid), &record);
         Ok(DONE)
     }
 
     /// Records last-use times. Ignores deleted accounts, and never moves a time backward.
     pub fn used(&mut self, used: &pb::Used) -> Decision {
         for used in &used.uses {
-            if !self.tx.has(&keys::account(&used.account))? {
+            if !self.tx.has(keys::account(&used.account))? {
                 continue;
             }
             let key = keys::used(&used.account);
-            let before: pb::UsedRecord = self.tx.message(&key)?.unwrap_or_default();
+            let before = self.tx.get(&key)?.unwrap_or_default();
             if before.at_ms < used.at_ms {
-                self.tx
-                    .put_message(key, &pb::UsedRecord { at_ms: used.at_ms });
+                self.tx.put(key, &pb::UsedRecord { at_ms: used.at_ms });
             }
         }
         Ok(DONE)

@@ -3,7 +3,6 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use crate::db::decode::decode;
 use crate::model::access::{Grant, Pattern, Rights, has_expired};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
@@ -48,7 +47,7 @@ impl Apply<'_> {
     ) -> io::Result<AdminLevel> {
         let mut highest = AdminLevel::Nobody;
         for (key, value) in self.tx.scan(keys::ACCOUNTS)? {
-            let account: pb::AccountRecord = decode("account", &value)?;
+            let account = value.decode()?;
             // An access key has no more permissions than its owner.
             if account.kind() == pb::AccountKind::Key || has_expired(account.expires_at_ms, now_ms)
             {
@@ -56,7 +55,7 @@ impl Apply<'_> {
             }
             let mut level = admin_level_of(&account.grants, now_ms);
             for name in self.effective_groups(&account)? {
-                let group: Option<pb::GroupRecord> = self.tx.message(&keys::group(&name))?;
+                let group = self.tx.get(keys::group(&name))?;
                 level = level.max(admin_level_of(&group.unwrap_or_default().grants, now_ms));
             }
             if account.password.is_empty() || account.expires_at_ms != 0 {
@@ -80,7 +79,7 @@ impl Apply<'_> {
             return Ok(groups);
         };
         let key = keys::provider(&identity.provider);
-        let provider: Option<pb::ProviderRecord> = self.tx.message(&key)?;
+        let provider = self.tx.get(&key)?;
         if let Some(provider) = provider.filter(|provider| provider.issuer == identity.issuer) {
             let is_ldap = provider.ldap.is_some();
             let normalize = |name: &str| {

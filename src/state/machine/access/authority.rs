@@ -188,16 +188,14 @@ impl Apply<'_> {
         until_ms: Option<u64>,
     ) -> io::Result<()> {
         if self.supports(version::VERSION_WITH_BOUNDED_AUTHORITY)? {
-            let value = until_ms.map_or(Vec::new(), |until_ms| until_ms.to_be_bytes().to_vec());
-            self.tx.put(keys::issuer(account, group), value);
+            self.tx.put(keys::issuer(account, group), &until_ms);
         }
         Ok(())
     }
 
     /// Returns when the permission ends of the prefix administrator who issued a secret of `account`.
     fn issued_until(&self, account: &str) -> io::Result<Option<u64>> {
-        let value = self.tx.get(&keys::issuer(account, ""))?.unwrap_or_default();
-        Ok(value[..].try_into().ok().map(u64::from_be_bytes))
+        Ok(self.tx.get(keys::issuer(account, ""))?.flatten())
     }
 
     /// Refuses a rotation that extends an account while a temporary administrator's secret stays valid.
@@ -223,7 +221,7 @@ impl Apply<'_> {
     /// a command that gives more.
     fn bound_of(&self, body: &Body, caller: &pb::Authority) -> Decision<u64> {
         let group = |name: &str| {
-            let group: Option<pb::GroupRecord> = self.tx.message(&keys::group(name))?;
+            let group = self.tx.get(keys::group(name))?;
             io::Result::Ok(group.unwrap_or_default().grants)
         };
         let robot = |name: &str| {
@@ -282,7 +280,7 @@ impl Apply<'_> {
         };
         let mut grants = account.grants.clone();
         for group in self.effective_groups(&account)? {
-            let group: Option<pb::GroupRecord> = self.tx.message(&keys::group(&group))?;
+            let group = self.tx.get(keys::group(&group))?;
             grants.extend(group.unwrap_or_default().grants);
         }
         let granted = grants

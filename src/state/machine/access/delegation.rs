@@ -71,7 +71,7 @@ impl Apply<'_> {
     fn undelegated_heir(&self, prefix: &Prefix, key: Key) -> io::Result<Option<Prefix>> {
         let pattern = Pattern::from(prefix);
         for (stored_key, _) in self.tx.scan(keys::POLICIES)? {
-            let name = String::from_utf8_lossy(&stored_key[keys::POLICIES.len()..]);
+            let name = String::from_utf8_lossy(&stored_key[1..]);
             let Ok(nested) = name.parse::<Prefix>() else {
                 continue;
             };

@@ -9,7 +9,6 @@
 
 use std::io;
 
-use crate::db::decode::decode;
 use crate::model::access::{Grant, GroupName, Pattern};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
@@ -46,7 +45,7 @@ fn replace_grant(
 
 impl Apply<'_> {
     fn group(&self, name: &str) -> io::Result<Option<pb::GroupRecord>> {
-        self.tx.message(&keys::group(name))
+        self.tx.get(keys::group(name))
     }
 
     pub fn put_group(&mut self, put: &pb::PutGroup) -> Decision {
@@ -70,7 +69,7 @@ impl Apply<'_> {
         if self.tx.scan(keys::GROUPS)?.len() >= MAX_GROUPS || record.grants.len() > MAX_GRANTS {
             return Err(refusal::too_many_groups(MAX_GROUPS, MAX_GRANTS).into());
         }
-        self.tx.put_message(key, record);
+        self.tx.put(key, record);
         Ok(DONE)
     }
 
@@ -82,10 +81,10 @@ impl Apply<'_> {
             return Err(refusal::unknown("group", &remove.name).into());
         }
         for (key, value) in self.tx.scan(keys::ACCOUNTS)? {
-            let mut record: pb::AccountRecord = decode("account", &value)?;
+            let mut record = value.decode()?;
             if record.groups.contains(&remove.name) {
                 record.groups.retain(|group| *group != remove.name);
-                self.tx.put_message(key, &record);
+                self.tx.put(key, &record);
             }
         }
         self.tx.delete(keys::group(&remove.name));
@@ -145,7 +144,7 @@ impl Apply<'_> {
                     return Err(refusal::unknown("group", name).into());
                 };
                 record.grants = replace_grant(&record.grants, &grant)?;
-                self.tx.put_message(keys::group(name), &record);
+                self.tx.put(keys::group(name), &record);
             }
             (name, "") => {
                 let may_change = |record: &pb::AccountRecord| {

@@ -1,45 +1,18 @@
 //! Applies network rules: the networks from which an account may be used, and those from which a
 //! prefix may be pulled without credentials.
 
-use std::cell::RefCell;
-use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 
-use bytes::Bytes;
-
-use crate::db::decode;
 use crate::model::access::networks::Networks;
 use crate::model::policy::Prefix;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
-use crate::state::keys;
+use crate::state::keys::{self, Key, NetworkRule};
 use crate::state::machine::access::administrators::AdminLevel;
 use crate::state::machine::context::{Apply, DONE, Decision, catch_refusal};
 use crate::state::machine::refusal;
 use crate::state::machine::version::VERSION_WITH_PROVIDER_NETWORKS;
-
-/// The number of parsed rules that a thread retains.
-const MAX_PARSED_RULES: usize = 256;
-
-/// Parses a stored rule. Every request of a limited account needs its rule, so the results are cached.
-pub(crate) fn parse_rule(value: Bytes) -> io::Result<Networks> {
-    thread_local! {
-        static PARSED: RefCell<BTreeMap<Vec<u8>, Networks>> = const { RefCell::new(BTreeMap::new()) };
-    }
-    PARSED.with_borrow_mut(|parsed| {
-        if let Some(networks) = parsed.get(&value[..]) {
-            return Ok(networks.clone());
-        }
-        let networks =
-            Networks::parse_rule(&String::from_utf8_lossy(&value)).map_err(decode::invalid)?;
-        if parsed.len() >= MAX_PARSED_RULES {
-            parsed.clear();
-        }
-        parsed.insert(value.to_vec(), networks.clone());
-        Ok(networks)
-    })
-}
 
 /// Returns whether an account with `limit` may be used by `client`, whose address may be unknown.
 pub(crate) fn is_within(limit: Option<&Networks>, client: Option<IpAddr>) -> bool {
@@ -58,9 +31,9 @@ impl Apply<'_> {
         })
     }
 
-    fn store_rule(&mut self, key: Vec<u8>, set: &pb::SetNetworks) {
+    fn store_rule(&mut self, key: Key<NetworkRule>, set: &pb::SetNetworks) {
         match &set.networks {
-            Some(networks) => self.tx.put(key, networks.clone()),
+            Some(networks) => self.tx.put(key, networks),
             None => self.tx.delete(key),
         }
     }
@@ -73,7 +46,7 @@ impl Apply<'_> {
                 .authority
                 .as_ref()
                 .is_some_and(|authority| authority.everything);
-            if !is_admin || set.create.is_some() || !self.tx.has(&keys::provider(provider))? {
+            if !is_admin || set.create.is_some() || !self.tx.has(keys::provider(provider))? {
                 return Err(refusal::unknown("provider", provider).into());
             }
         } else if set.create.is_some() {
@@ -112,8 +85,7 @@ impl Apply<'_> {
 
     fn admin_level_at(&self, client: Option<IpAddr>, now_ms: u64) -> io::Result<AdminLevel> {
         self.admin_level_among(now_ms, |name| {
-            let account: pb::AccountRecord =
-                self.tx.message(&keys::account(name))?.unwrap_or_default();
+            let account = self.tx.get(keys::account(name))?.unwrap_or_default();
             let provider = account
                 .identity
                 .map(|identity| keys::provider_rule_name(&identity.provider));
@@ -122,11 +94,7 @@ impl Apply<'_> {
                 .into_iter()
                 .chain([name])
                 .try_fold(true, |is_allowed, name| {
-                    let limit = self
-                        .tx
-                        .get(&keys::account_networks(name))?
-                        .map(parse_rule)
-                        .transpose()?;
+                    let limit = self.tx.get(keys::account_networks(name))?;
                     Ok(is_allowed && is_within(limit.as_ref(), client))
                 })
         })

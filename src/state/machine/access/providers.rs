@@ -6,7 +6,6 @@
 
 use std::io;
 
-use crate::db::decode::decode;
 use crate::model::access::{AccountName, Provider, has_expired};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
@@ -27,7 +26,7 @@ fn is_valid_subject(subject: &str) -> bool {
 
 impl Apply<'_> {
     fn provider(&self, name: &str) -> io::Result<Option<Provider>> {
-        let record: Option<pb::ProviderRecord> = self.tx.message(&keys::provider(name))?;
+        let record = self.tx.get(keys::provider(name))?;
         Ok(record.and_then(|record| Provider::from_record(name, record).ok()))
     }
 
@@ -42,8 +41,7 @@ impl Apply<'_> {
         if before.is_some_and(|before| before.settings.issuer != new.settings.issuer) {
             self.expire_provider_accounts(&put.name, put.now_ms)?;
         }
-        self.tx
-            .put_message(keys::provider(&put.name), &new.settings);
+        self.tx.put(keys::provider(&put.name), &new.settings);
         Ok(pb::outcome::Result::Done(pb::Done { created }))
     }
 
@@ -67,7 +65,7 @@ impl Apply<'_> {
         // Older cluster versions also reset the expiry of the accounts that are skipped below.
         let keeps_expiry = self.supports(VERSION_WITH_STABLE_IDENTITIES)?;
         for (key, value) in self.tx.scan(keys::ACCOUNTS)? {
-            let mut record: pb::AccountRecord = decode("account", &value)?;
+            let mut record = value.decode()?;
             let Some(identity) = record
                 .identity
                 .as_ref()
@@ -85,7 +83,7 @@ impl Apply<'_> {
             } else {
                 0
             };
-            self.tx.put_message(key, &record);
+            self.tx.put(key, &record);
         }
         Ok(())
     }
@@ -99,10 +97,7 @@ impl Apply<'_> {
             return Err(refusal::no_subject().into());
         }
         let key = keys::identity(&provider.settings.issuer, &sign_in.subject);
-        let linked_name = self
-            .tx
-            .get(&key)?
-            .map(|name| String::from_utf8_lossy(&name).into_owned());
+        let linked_name = self.tx.get(&key)?;
         let name = linked_name.unwrap_or_else(|| sign_in.name.clone());
         let mut record = match self.account(&name)? {
             Some(record) if self.tx.has(&key)? => record,
@@ -119,7 +114,7 @@ impl Apply<'_> {
         });
         // `stay_ms` is how long an account stays valid after a sign-in.
         record.expires_at_ms = sign_in.at_ms.saturating_add(provider.settings.stay_ms);
-        self.tx.put(key, name.as_bytes().to_vec());
+        self.tx.put(key, &name);
         self.store_account(&name, &record);
         Ok(DONE)
     }
@@ -187,14 +182,14 @@ impl Apply<'_> {
         if is_unlink && record.password.is_empty() {
             return Err(refusal::unlink_without_password().into());
         }
-        if !is_unlink && !self.tx.has(&keys::provider(&link.provider))? {
+        if !is_unlink && !self.tx.has(keys::provider(&link.provider))? {
             return Err(refusal::unknown("provider", &link.provider).into());
         }
         let issuer = self.issuer_of_subject(link)?;
         self.delete_identity_mapping(&record);
         if !link.subject.is_empty() {
             let key = keys::identity(&issuer, &link.subject);
-            self.tx.put(key, link.name.as_bytes().to_vec());
+            self.tx.put(key, &link.name);
         }
         record.identity = (!is_unlink).then(|| pb::Identity {
             provider: link.provider.clone(),
@@ -222,10 +217,8 @@ impl Apply<'_> {
             return Err(refusal::bad_subject(MAX_SUBJECT_BYTES).into());
         }
         let issuer = provider.settings.issuer;
-        match self.tx.get(&keys::identity(&issuer, &link.subject))? {
-            Some(owner) if owner[..] != *link.name.as_bytes() => {
-                Err(refusal::subject_taken(String::from_utf8_lossy(&owner)).into())
-            }
+        match self.tx.get(keys::identity(&issuer, &link.subject))? {
+            Some(owner) if owner != link.name => Err(refusal::subject_taken(owner).into()),
             _ => Ok(issuer),
         }
     }

@@ -8,7 +8,6 @@ use std::collections::BTreeSet;
 use std::io;
 
 use crate::model::oci::Digest;
-use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::machine::context::Apply;
 use crate::state::machine::version::VERSION_WITH_SAFE_DEFAULTS;
@@ -68,10 +67,9 @@ impl Apply<'_> {
     ) -> io::Result<()> {
         for (digest, _) in self.build_attestations(repository, index)? {
             let key = keys::repository_manifest(repository, &digest);
-            let mut record: pb::RepositoryManifestRecord =
-                self.tx.message(&key)?.unwrap_or_default();
+            let mut record = self.tx.get(&key)?.unwrap_or_default();
             record.belongs_to_index = true;
-            self.tx.put_message(key, &record);
+            self.tx.put(key, &record);
         }
         Ok(())
     }
@@ -88,7 +86,7 @@ impl Apply<'_> {
 
     pub(super) fn belongs_to_index(&self, repository: &str, digest: &Digest) -> io::Result<bool> {
         let key = keys::repository_manifest(repository, digest);
-        let record: Option<pb::RepositoryManifestRecord> = self.tx.message(&key)?;
+        let record = self.tx.get(&key)?;
         Ok(record.is_some_and(|record| record.belongs_to_index))
     }
 }

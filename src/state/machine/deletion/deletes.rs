@@ -58,7 +58,7 @@ impl Apply<'_> {
             return Err(refusal::not_a("repository name and digest").into());
         };
         let name = repository.as_str();
-        if !self.tx.has(&keys::repository_manifest(name, &digest))? {
+        if !self.tx.has(keys::repository_manifest(name, &digest))? {
             return Err(refusal::unknown_manifest(&digest).into());
         }
         let precondition_failed = delete
@@ -207,6 +207,6 @@ impl Apply<'_> {
 
     fn invalidate_local_links(&mut self, repository: &str, blob: &Digest) {
         let key = keys::unlinked(repository, blob);
-        self.tx.put(key, self.index.to_be_bytes().to_vec());
+        self.tx.put(key, &self.index);
     }
 }

@@ -204,8 +204,7 @@ impl Planner<'_, '_> {
             return Ok(Err(protection));
         }
         self.plan.max_blobs = self.plan.max_blobs.max(blobs);
-        self.plan.is_permanent |=
-            !is_internal && !self.state.tx.has(&keys::binned(name, digest))?;
+        self.plan.is_permanent |= !is_internal && !self.state.tx.has(keys::binned(name, digest))?;
         for (tag, artifact) in self.state.attached_tags(name, digest)? {
             if self.step(Deletion::Tag(&tag), attached_cause)?.is_err() {
                 released.retain(|digest| *digest != artifact);

@@ -10,12 +10,11 @@
 
 use std::io;
 
-use serde::{Deserialize, Serialize};
-
 use crate::model::oci::{Digest, RepositoryName, Tag};
 use crate::model::policy::Effective;
 use crate::model::proto::state::v1 as pb;
-use crate::model::wire::{Wire, same_fields};
+use crate::model::wire::Wire;
+use crate::state::json_records::RetentionRun;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::deletion::guard::{Cause, Deletion, Guarded};
@@ -33,23 +32,11 @@ const MAX_REFERRERS: usize = 1000;
 /// Marks a tag history entry as a deletion by retention.
 const HISTORY_ACTION: &str = "expire";
 
-/// The state that a completed retention run started from. Stored as JSON.
-#[derive(Clone, Debug, Serialize, Deserialize)]
-pub(crate) struct RetentionRun {
-    pub index: u64,
-    /// A hash of the rules and protections.
-    pub rules: String,
-    /// The wall-clock time minus the log time.
-    pub clock_offset_ms: u64,
-}
-
-same_fields!(RetentionRun, pb::RetentionRun: index, rules, clock_offset_ms);
-
 impl Apply<'_> {
     pub(crate) fn record_retention_run(&mut self, record: &pb::RecordRetentionRun) -> Decision {
         let prefix = &record.prefix;
         match record.run.clone().map(RetentionRun::from_wire) {
-            Some(run) => self.tx.put_json(keys::retention_run(prefix), &run)?,
+            Some(run) => self.tx.put(keys::retention_run(prefix), &run),
             None => self.tx.delete(keys::retention_run(prefix)),
         }
         Ok(DONE)
@@ -136,7 +123,7 @@ impl Apply<'_> {
             return Ok(Ok(()));
         };
         let key = keys::repository_manifest(name, digest);
-        let manifest: pb::RepositoryManifestRecord = self.tx.message(&key)?.unwrap_or_default();
+        let manifest = self.tx.get(&key)?.unwrap_or_default();
         let was_pulled = manifest.pulled_at_ms > candidate.pulled_at_ms;
         let counts_pulls = policy.keep.value.has_pull_rule();
         let is_unchanged = record.index == candidate.index && !(counts_pulls && was_pulled);
@@ -151,7 +138,7 @@ impl Apply<'_> {
 
     fn has_expired(&self, repo_manifest: &RepositoryManifest) -> io::Result<bool> {
         let key = keys::repository_manifest(repo_manifest.repository, repo_manifest.digest);
-        let record: Option<pb::RepositoryManifestRecord> = self.tx.message(&key)?;
+        let record = self.tx.get(&key)?;
         Ok(record.is_some_and(|record| record.expired))
     }
 
@@ -161,10 +148,10 @@ impl Apply<'_> {
             return Ok(());
         }
         let key = keys::repository_manifest(repo_manifest.repository, repo_manifest.digest);
-        let record: Option<pb::RepositoryManifestRecord> = self.tx.message(&key)?;
+        let record = self.tx.get(&key)?;
         if let Some(mut record) = record.filter(|record| !record.expired) {
             record.expired = true;
-            self.tx.put_message(key, &record);
+            self.tx.put(key, &record);
         }
         Ok(())
     }

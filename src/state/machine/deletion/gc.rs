@@ -20,7 +20,7 @@ impl Apply<'_> {
     pub(crate) fn mark_foreign(&mut self, mark: &pb::MarkForeign) -> Decision {
         let store = NodeId(mark.store);
         if mark.is_foreign {
-            self.tx.put(keys::foreign_store(store), Vec::new());
+            self.tx.mark(keys::foreign_store(store));
         } else {
             self.tx.delete(keys::foreign_store(store));
         }
@@ -29,7 +29,7 @@ impl Apply<'_> {
 
     /// Pauses or resumes garbage collection. A repeated pause retains the first actor and time.
     pub fn pause_collection(&mut self, pause: &pb::PauseCollection) -> Decision {
-        let Some(mut cluster) = self.tx.message::<pb::ClusterRecord>(keys::CLUSTER)? else {
+        let Some(mut cluster) = self.tx.get(keys::CLUSTER)? else {
             return Err(refusal::no_cluster().into());
         };
         let new_pause = || pb::CollectionPause {
@@ -38,7 +38,7 @@ impl Apply<'_> {
         };
         let before = cluster.collection_pause.take();
         cluster.collection_pause = pause.paused.then(|| before.unwrap_or_else(new_pause));
-        self.tx.put_message(keys::CLUSTER.to_vec(), &cluster);
+        self.tx.put(keys::CLUSTER, &cluster);
         Ok(DONE)
     }
 

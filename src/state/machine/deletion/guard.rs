@@ -322,8 +322,7 @@ impl Apply<'_> {
                 is_reported |= self.is_reported(name, Reference::Tag(tag.clone()))?
             }
             Deletion::Manifest(_) => {
-                let prefix = keys::in_use_of(name);
-                if !self.tx.page(&prefix, &prefix, 1)?.is_empty() {
+                if self.tx.has_any(keys::in_use_of(name))? {
                     // The index may carry the signature of a platform that runs by digest.
                     let parts = ancestors(digest, |next| self.children(next))?;
                     is_reported |= parts.is_none();

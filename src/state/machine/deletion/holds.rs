@@ -41,7 +41,7 @@ impl Apply<'_> {
                 actor: set.actor.clone(),
                 ends_at_ms: set.ends_at_ms,
             };
-            self.tx.put_message(key, &record);
+            self.tx.put(key, &record);
         }
         Ok(DONE)
     }
@@ -53,7 +53,7 @@ impl Apply<'_> {
         digest: &Digest,
     ) -> io::Result<Option<pb::HoldRecord>> {
         let now_ms = self.log_time_ms()?;
-        let hold: Option<pb::HoldRecord> = self.tx.message(&keys::hold(repository, digest))?;
+        let hold = self.tx.get(keys::hold(repository, digest))?;
         Ok(hold.filter(|hold| hold.until_ms > now_ms))
     }
 
@@ -64,8 +64,7 @@ impl Apply<'_> {
         repository: &str,
         manifest: &Digest,
     ) -> io::Result<Option<Refusal>> {
-        let holds = keys::holds(repository);
-        if self.tx.page(&holds, &holds, 1)?.is_empty() {
+        if !self.tx.has_any(keys::holds(repository))? {
             return Ok(None);
         }
         let mut pending = vec![manifest.clone()];

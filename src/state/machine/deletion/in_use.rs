@@ -7,7 +7,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use crate::db::decode::{decode, invalid};
+use crate::db::decode::invalid;
 use crate::model::consumer::PathRecord;
 use crate::model::fault::Fault;
 use crate::model::oci::{Digest, ImageName, Reference, RepositoryName, referrers_tag};
@@ -32,11 +32,6 @@ const MAX_COPIES: usize = 1000;
 /// The names of reports.
 pub(crate) type Clusters = BTreeSet<String>;
 
-pub(crate) fn parse_clusters(value: &[u8]) -> Clusters {
-    let names = String::from_utf8_lossy(value);
-    names.split_terminator(',').map(str::to_owned).collect()
-}
-
 fn parse_images(texts: &[String]) -> Option<Vec<ImageName>> {
     texts.iter().map(|text| text.parse().ok()).collect()
 }
@@ -53,10 +48,7 @@ impl Apply<'_> {
         ) else {
             return Err(refusal::bad_report().into());
         };
-        let old: pb::InUseRecord = self
-            .tx
-            .message(&keys::in_use_report(name))?
-            .unwrap_or_default();
+        let old = self.tx.get(keys::in_use_report(name))?.unwrap_or_default();
         if old.revision != update.revision {
             return Err(refusal::report_changed(name).into());
         }
@@ -80,12 +72,12 @@ impl Apply<'_> {
                         references,
                         ..record
                     };
-                    apply.tx.put_message(keys::in_use_report(name), &record);
+                    apply.tx.put(keys::in_use_report(name), &record);
                 }
                 None if references == 0 => {
                     apply.tx.delete(keys::in_use_report(name));
                     apply.tx.delete(keys::consumer_paths(name));
-                    for (key, _) in apply.tx.scan(&keys::running_image(name, ""))? {
+                    for (key, _) in apply.tx.scan(keys::running_image(name, ""))? {
                         apply.tx.delete(key);
                     }
                 }
@@ -102,7 +94,7 @@ impl Apply<'_> {
             return Err(refusal::too_many_reports(MAX_REPORTS).into());
         }
         for (_, value) in &reports {
-            let other: pb::InUseRecord = decode("report", value)?;
+            let other = value.decode()?;
             own += usize::from(
                 update
                     .record
@@ -123,11 +115,11 @@ impl Apply<'_> {
             images,
             grace_ms,
         } = mark;
-        let end = self.log_time_ms()?.saturating_add(*grace_ms).to_be_bytes();
+        let end = self.log_time_ms()?.saturating_add(*grace_ms);
         for image in parse_images(images).ok_or_else(refusal::bad_report)? {
             let key = keys::report_entry(name, &image);
             if self.tx.has(&key)? {
-                self.tx.put(key, end.to_vec());
+                self.tx.put(key, &Some(end));
             }
         }
         Ok(DONE)
@@ -135,7 +127,7 @@ impl Apply<'_> {
 
     /// Refuses the command if the report was deleted or changed its owner since the proposal.
     fn check_reporter(&self, name: &str, reporter: &str) -> Decision {
-        let report: Option<pb::InUseRecord> = self.tx.message(&keys::in_use_report(name))?;
+        let report = self.tx.get(keys::in_use_report(name))?;
         if report.is_none_or(|report| report.reporter != reporter) {
             return Err(refusal::report_changed(name).into());
         }
@@ -150,7 +142,7 @@ impl Apply<'_> {
         } = record;
         self.check_reporter(name, reporter)?;
         let paths = PathRecord::from_wire(paths.clone());
-        self.tx.put_json(keys::consumer_paths(name), &paths)?;
+        self.tx.put(keys::consumer_paths(name), &paths);
         Ok(DONE)
     }
 
@@ -167,7 +159,7 @@ impl Apply<'_> {
         }
         for record in added.iter().cloned().map(RunningRecord::from_wire) {
             self.tx
-                .put_json(keys::running_image(name, &record.image.id()), &record)?;
+                .put(keys::running_image(name, &record.image.id()), &record);
         }
         Ok(DONE)
     }
@@ -177,9 +169,8 @@ impl Apply<'_> {
     pub(crate) fn record_fetch(&mut self, fetch: &pb::RecordFetch) -> Decision {
         let failure = fetch.failure.clone().map(FetchFailure::from_wire);
         let key = keys::running_image(&fetch.name, &fetch.id);
-        if let Some(record) = self.tx.json::<RunningRecord>(&key)? {
-            self.tx
-                .put_json(key, &RunningRecord { failure, ..record })?;
+        if let Some(record) = self.tx.get(&key)? {
+            self.tx.put(key, &RunningRecord { failure, ..record });
         }
         Ok(DONE)
     }
@@ -188,9 +179,9 @@ impl Apply<'_> {
     fn set_listed(&mut self, name: &str, image: &ImageName, is_listed: bool) -> io::Result<bool> {
         let own = keys::report_entry(name, image);
         let shared = keys::in_use(image.repository.as_str(), &image.reference);
-        let mut clusters = parse_clusters(&self.tx.get(&shared)?.unwrap_or_default());
+        let mut clusters = self.tx.get(&shared)?.unwrap_or_default();
         let is_changed = if is_listed {
-            self.tx.put(own, Vec::new());
+            self.tx.put(own, &None);
             clusters.insert(name.to_owned())
         } else {
             self.tx.delete(own);
@@ -199,14 +190,14 @@ impl Apply<'_> {
         if clusters.is_empty() {
             self.tx.delete(shared);
         } else {
-            self.tx.put(shared, Vec::from_iter(clusters).join(","));
+            self.tx.put(shared, &clusters);
         }
         Ok(is_changed)
     }
 
     /// Returns whether a report lists exactly this tag or digest.
     pub(super) fn is_reported(&self, repository: &str, reference: Reference) -> io::Result<bool> {
-        Ok(self.tx.has(&keys::in_use(repository, &reference))?
+        Ok(self.tx.has(keys::in_use(repository, &reference))?
             && !Fault::ExpiresReportedImages.is_injected())
     }
 
@@ -242,7 +233,7 @@ impl Apply<'_> {
             let mut blobs = BTreeSet::new();
             for blob in self.manifest_record(&part)?.blobs {
                 let blob: Digest = blob.digest.parse().map_err(invalid)?;
-                let record: Option<pb::BlobRecord> = self.tx.message(&keys::blob(&blob))?;
+                let record = self.tx.get(keys::blob(&blob))?;
                 blobs.extend(record.map(|record| (record.refs, keys::links(&blob))));
             }
             for (_, prefix) in blobs {
@@ -272,17 +263,10 @@ impl Apply<'_> {
 
     /// Returns the artifacts that tags such as `sha256-….sig` attach, or once attached, to `image`.
     fn attached_by_history(&self, repository: &str, image: &Digest) -> io::Result<Vec<Digest>> {
-        let prefix = keys::of_path(
-            &keys::tag_histories(repository),
-            referrers_tag(image).as_bytes(),
-        );
+        let prefix = keys::tag_histories(repository).followed_by(referrers_tag(image).as_bytes());
         let mut artifacts = Vec::new();
         for (_, value) in self.tx.scan(&prefix)? {
-            artifacts.extend(
-                decode::<pb::TagRecord>("tag record", &value)?
-                    .digest
-                    .parse::<Digest>(),
-            );
+            artifacts.extend(value.decode()?.digest.parse::<Digest>());
         }
         Ok(artifacts)
     }
@@ -291,13 +275,13 @@ impl Apply<'_> {
     /// needs its deleted indexes, which may carry its signature.
     fn reported_roots(&self, repository: &str) -> io::Result<Vec<(Digest, Clusters)>> {
         let (mut roots, mut deleted) = (Vec::new(), BTreeMap::new());
-        for (key, value) in self.tx.scan(&keys::in_use_of(repository))? {
+        for (key, value) in self.tx.scan(keys::in_use_of(repository))? {
             let image = keys::take_image(&key[1..]).ok_or_else(|| invalid("invalid report key"))?;
-            let clusters = parse_clusters(&value);
+            let clusters = value.decode()?;
             let digest = match image.reference {
                 Reference::Tag(tag) => self.last_target(repository, tag.as_str())?,
                 Reference::Digest(digest) => {
-                    if self.tx.has(&keys::binned(repository, &digest))? {
+                    if self.tx.has(keys::binned(repository, &digest))? {
                         deleted.insert(digest.clone(), clusters.clone());
                     }
                     Some(digest)
@@ -306,7 +290,7 @@ impl Apply<'_> {
             roots.extend(digest.map(|digest| (digest, clusters)));
         }
         if !deleted.is_empty() {
-            for (key, _) in self.tx.scan(&keys::binned_of(repository))? {
+            for (key, _) in self.tx.scan(keys::binned_of(repository))? {
                 let (_, index) = keys::take_repository_manifest(&key)
                     .ok_or_else(|| invalid("invalid recycle bin key"))?;
                 for child in self.children(&index)? {
@@ -337,7 +321,7 @@ impl Apply<'_> {
                 if !clusters.is_subset(known) {
                     known.extend(clusters.iter().cloned());
                     pending.extend(self.children(&digest)?);
-                    if self.tx.has(&keys::binned(repository, &digest))? {
+                    if self.tx.has(keys::binned(repository, &digest))? {
                         pending.extend(self.attached_by_history(repository, &digest)?);
                     }
                 }

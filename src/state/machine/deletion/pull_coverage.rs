@@ -16,31 +16,28 @@ impl Apply<'_> {
             round: self.index,
             pending: Vec::new(),
         };
-        if let Some(previous) = self
-            .tx
-            .message::<pb::PullCoverageRecord>(keys::PULL_COVERAGE)?
-        {
+        if let Some(previous) = self.tx.get(keys::PULL_COVERAGE)? {
             let nodes = self.nodes()?.into_iter();
             let serving = nodes.filter(|node| node.role.serves_registry());
             record.pending = serving.map(|node| node.id.0).collect();
             record.since_ms = previous.since_ms;
         }
-        self.tx.put_message(keys::PULL_COVERAGE.to_vec(), &record);
+        self.tx.put(keys::PULL_COVERAGE, &record);
         Ok(DONE)
     }
 
     /// Records the proposer's answer, unless a later round has been opened.
     pub fn pulls_reported(&mut self, reported: &pb::PullsReported) -> Decision {
-        let record: Option<pb::PullCoverageRecord> = self.tx.message(keys::PULL_COVERAGE)?;
+        let record = self.tx.get(keys::PULL_COVERAGE)?;
         if let Some(mut record) = record.filter(|record| record.round == reported.round) {
             record.pending.retain(|node| *node != self.proposer.0);
-            self.tx.put_message(keys::PULL_COVERAGE.to_vec(), &record);
+            self.tx.put(keys::PULL_COVERAGE, &record);
         }
         Ok(DONE)
     }
 
     /// Ends the covered period, because pulls may have been lost with a node or by a restore.
     pub fn reset_pull_coverage(&mut self) {
-        self.tx.delete(keys::PULL_COVERAGE.to_vec());
+        self.tx.delete(keys::PULL_COVERAGE);
     }
 }

@@ -93,7 +93,7 @@ impl Apply<'_> {
                 || self.belongs_to_index(repo_manifest.repository, repo_manifest.digest)?,
         };
         let key = keys::binned(repo_manifest.repository, repo_manifest.digest);
-        self.tx.put_message(key, &record);
+        self.tx.put(key, &record);
         Ok(())
     }
 
@@ -119,7 +119,7 @@ impl Apply<'_> {
             );
             merged.fetched &= record.fetched;
             merged.pulled_at_ms = merged.pulled_at_ms.max(record.pulled_at_ms);
-            self.tx.put_message(
+            self.tx.put(
                 keys::repository_manifest(repo_manifest.repository, repo_manifest.digest),
                 &merged,
             );
@@ -153,7 +153,7 @@ impl Apply<'_> {
         let mut missing = Vec::new();
         for digest in &manifests {
             // A pull may have cached the manifest again without its blobs, which the bin still has.
-            let is_binned = self.tx.has(&keys::binned(name, digest))?;
+            let is_binned = self.tx.has(keys::binned(name, digest))?;
             if self.has_manifest(name, digest)?
                 && !(is_binned && self.supports(VERSION_WITH_MERGED_BIN_ENTRIES)?)
             {
@@ -232,11 +232,11 @@ impl Apply<'_> {
     /// Cancels the expiry of a manifest that has been tagged again.
     fn cancel_expiry(&mut self, repository: &str, digest: &Digest) -> io::Result<()> {
         let key = keys::repository_manifest(repository, digest);
-        let record: Option<pb::RepositoryManifestRecord> = self.tx.message(&key)?;
+        let record = self.tx.get(&key)?;
         if let Some(mut record) = record {
             record.untagged_since_ms = 0;
             record.expired = false;
-            self.tx.put_message(key, &record);
+            self.tx.put(key, &record);
         }
         Ok(())
     }
@@ -252,7 +252,7 @@ impl Apply<'_> {
         let exists = restored.contains(to)
             || self
                 .tx
-                .has(&keys::repository_manifest(repository.as_str(), to))?;
+                .has(keys::repository_manifest(repository.as_str(), to))?;
         if !exists {
             return Err(refusal::target_gone(repository, to).into());
         }
@@ -279,7 +279,7 @@ impl Apply<'_> {
     fn restore_from_bin(&mut self, repository: &RepositoryName, digest: &Digest) -> io::Result<()> {
         let bin = keys::bin_of(repository.as_str());
         let key = keys::repository_manifest(&bin, digest);
-        let record: pb::RepositoryManifestRecord = self.tx.message(&key)?.unwrap_or_default();
+        let record = self.tx.get(&key)?.unwrap_or_default();
         let repo_manifest = RepositoryManifest {
             repository: repository.as_str(),
             digest,
@@ -289,10 +289,10 @@ impl Apply<'_> {
         if self.supports(VERSION_WITH_MERGED_BIN_ENTRIES)? {
             // The repository's record was deleted with its last manifest.
             let key = keys::repository(repo_manifest.repository);
-            let mut times: pb::RepositoryRecord = self.tx.message(&key)?.unwrap_or_default();
+            let mut times = self.tx.get(&key)?.unwrap_or_default();
             times.pushed_at_ms = times.pushed_at_ms.max(pushed_at_ms);
             times.pulled_at_ms = times.pulled_at_ms.max(pulled_at_ms);
-            self.tx.put_message(key, &times);
+            self.tx.put(key, &times);
         }
         self.purge_from_bin(&repo_manifest)?;
         let manifest = self.manifest_record(digest)?;
@@ -300,7 +300,7 @@ impl Apply<'_> {
         self.add_parent_records(&repo_manifest, &children.collect::<BTreeSet<_>>());
         if let Ok(subject) = manifest.subject.parse::<Digest>() {
             let key = keys::referrer(repo_manifest.repository, &subject, digest);
-            self.tx.put(key, Vec::new());
+            self.tx.mark(key);
         }
         Ok(())
     }
@@ -335,7 +335,7 @@ impl Apply<'_> {
                 continue;
             };
             let key = keys::binned(repository.as_str(), digest);
-            let record: Option<pb::BinnedRecord> = self.tx.message(&key)?;
+            let record = self.tx.get(&key)?;
             if record.is_some_and(|record| record.index == binned.index)
                 && !reported.contains_key(digest)
                 && self.purge_protection(&repository, digest)?.is_none()

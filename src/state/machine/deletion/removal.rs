@@ -122,7 +122,7 @@ impl Apply<'_> {
         // Without a recycle bin, a user's deletion is also the purge.
         if is_recyclable
             && self.is_manual_deletion
-            && !self.tx.has(&keys::binned(repository, digest))?
+            && !self.tx.has(keys::binned(repository, digest))?
         {
             self.end_blob_access(repository, &record)?;
         }
@@ -157,10 +157,10 @@ impl Apply<'_> {
         since_ms: u64,
     ) -> io::Result<()> {
         let key = keys::repository_manifest(repo_manifest.repository, repo_manifest.digest);
-        let record = self.tx.message::<pb::RepositoryManifestRecord>(&key)?;
+        let record = self.tx.get(&key)?;
         if let Some(mut record) = record.filter(|record| record.untagged_since_ms != since_ms) {
             record.untagged_since_ms = since_ms;
-            self.tx.put_message(key, &record);
+            self.tx.put(key, &record);
         }
         Ok(())
     }

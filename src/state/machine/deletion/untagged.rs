@@ -74,7 +74,7 @@ impl Apply<'_> {
                 digest: &digest,
             };
             let key = keys::repository_manifest(repo_manifest.repository, repo_manifest.digest);
-            let Some(record) = self.tx.message::<pb::RepositoryManifestRecord>(&key)? else {
+            let Some(record) = self.tx.get(&key)? else {
                 continue;
             };
             let since_ms = record.untagged_since_ms;

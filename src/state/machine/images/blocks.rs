@@ -6,11 +6,10 @@
 use std::collections::{BTreeSet, VecDeque};
 use std::io;
 
-use serde::{Deserialize, Serialize};
-
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::model::wire::Wire;
+use crate::state::json_records::BlockRecord;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::refusal;
@@ -18,38 +17,9 @@ use crate::state::machine::refusal;
 /// Bounds the work of one log entry. It exceeds the number of manifests that one index can list.
 const MAX_PARTS: usize = 5000;
 
-/// Stored as JSON.
-#[derive(Clone, Debug, Default, Serialize, Deserialize)]
-pub(crate) struct BlockRecord {
-    pub reason: String,
-    pub by: String,
-    pub at_ms: u64,
-    /// The covered digests.
-    pub parts: Vec<String>,
-}
-
-impl Wire<pb::Block> for BlockRecord {
-    fn to_wire(self) -> pb::Block {
-        pb::Block {
-            reason: self.reason,
-            by: self.by,
-            at_ms: self.at_ms,
-        }
-    }
-
-    fn from_wire(block: pb::Block) -> Self {
-        BlockRecord {
-            reason: block.reason,
-            by: block.by,
-            at_ms: block.at_ms,
-            parts: Vec::new(),
-        }
-    }
-}
-
 impl Apply<'_> {
     pub(crate) fn block(&self, digest: &Digest) -> io::Result<Option<BlockRecord>> {
-        self.tx.json(&keys::block(digest))
+        self.tx.get(keys::block(digest))
     }
 
     /// Returns `image` and the manifests below it, which a block of it covers or would cover.
@@ -81,10 +51,7 @@ impl Apply<'_> {
                 self.tx.delete(keys::blocked_part(&part, &digest));
             }
             self.tx.delete(keys::block(&digest));
-            self.tx.put(
-                keys::LAST_UNBLOCK.to_vec(),
-                self.index.to_be_bytes().to_vec(),
-            );
+            self.tx.put(keys::LAST_UNBLOCK, &self.index);
         }
         Ok(DONE)
     }
@@ -104,9 +71,10 @@ impl Apply<'_> {
     ) -> io::Result<()> {
         let parts = self.block_parts(digest)?;
         for part in &parts {
-            self.tx.put(keys::blocked_part(part, digest), Vec::new());
+            self.tx.mark(keys::blocked_part(part, digest));
         }
         block.parts = parts.iter().map(Digest::to_string).collect();
-        self.tx.put_json(keys::block(digest), &block)
+        self.tx.put(keys::block(digest), &block);
+        Ok(())
     }
 }

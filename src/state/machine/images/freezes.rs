@@ -21,8 +21,8 @@ impl Apply<'_> {
         );
         if !is_frozen {
             self.tx.delete(key);
-        } else if self.tx.has(&key)? || self.tx.scan(&keys::frozen(""))?.len() < MAX_FREEZES {
-            self.tx.put(key, Vec::<u8>::new());
+        } else if self.tx.has(&key)? || self.tx.scan(keys::frozen(""))?.len() < MAX_FREEZES {
+            self.tx.mark(key);
         } else {
             return Err(refusal::too_many(MAX_FREEZES, "frozen prefixes").into());
         }
@@ -33,7 +33,7 @@ impl Apply<'_> {
     /// that test pushes keep working.
     pub(crate) fn frozen_by<'n>(&self, name: &'n str) -> io::Result<Option<&'n str>> {
         for prefix in ancestors(name).filter(|prefix| name != TEST_REPOSITORY || *prefix != "*") {
-            if self.tx.has(&keys::frozen(prefix))? {
+            if self.tx.has(keys::frozen(prefix))? {
                 return Ok(Some(prefix));
             }
         }

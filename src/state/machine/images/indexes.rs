@@ -13,7 +13,7 @@ use std::io;
 use crate::model::oci::{Digest, Tag};
 use crate::model::policy::{Effective, Immutable};
 use crate::model::proto::state::v1 as pb;
-use crate::state::keys;
+use crate::state::keys::{self, Empty, Key};
 use crate::state::machine::context::Apply;
 use crate::state::machine::images::links::RepositoryManifest;
 use crate::state::machine::images::tags::immutable_tag_refusal;
@@ -33,7 +33,7 @@ impl Apply<'_> {
         if self.tracks_parent_indexes() {
             for child in children {
                 let key = keys::index(index.repository, child, index.digest);
-                self.tx.put(key, Vec::new());
+                self.tx.mark(key);
             }
         }
     }
@@ -96,7 +96,11 @@ impl Apply<'_> {
 
     /// Returns at most `budget` keys under `prefix` and subtracts their number from it. If the
     /// budget reaches zero, there may be more keys.
-    fn keys_within_budget(&self, prefix: &[u8], budget: &mut usize) -> io::Result<Vec<Vec<u8>>> {
+    fn keys_within_budget(
+        &self,
+        prefix: &Key<Empty>,
+        budget: &mut usize,
+    ) -> io::Result<Vec<Key<Empty>>> {
         let found = self.tx.first(prefix, prefix, *budget)?;
         *budget -= found.len();
         Ok(found.into_iter().map(|(key, _)| key).collect())

@@ -121,7 +121,7 @@ impl Apply<'_> {
     ) -> io::Result<NewLinks> {
         let new_demand = Demand::from(&new);
         let key = keys::repository_manifest(repo_manifest.repository, repo_manifest.digest);
-        let before: Option<pb::RepositoryManifestRecord> = self.tx.message(&key)?;
+        let before = self.tx.get(&key)?;
         let is_new = before.is_none();
         let mut record = before.unwrap_or(new);
         let mut manifest = self.manifest_record(repo_manifest.digest)?;
@@ -136,7 +136,7 @@ impl Apply<'_> {
             for blob in absent {
                 update_absence_count(&mut manifest, blob, true);
                 let key = keys::missing_in(repo_manifest.repository, blob, repo_manifest.digest);
-                self.tx.put(key, Vec::new());
+                self.tx.mark(key);
             }
         } else {
             let still_absent = previously_absent.intersection(absent);
@@ -159,9 +159,8 @@ impl Apply<'_> {
         set_demand(&mut record, &new_demand);
         record.untagged_since_ms = 0;
         record.expired = false;
-        self.tx.put_message(key, &record);
-        self.tx
-            .put_message(keys::manifest(repo_manifest.digest), &manifest);
+        self.tx.put(key, &record);
+        self.tx.put(keys::manifest(repo_manifest.digest), &manifest);
         Ok(NewLinks {
             added: linked,
             still_absent: digests(&record.absent),
@@ -189,7 +188,7 @@ impl Apply<'_> {
         }
         let mut record = self.blob_record(blob)?.unwrap_or_default();
         policy::count_replicas(&mut record, before, new_demand);
-        self.tx.put_message(keys::blob(blob), &record);
+        self.tx.put(keys::blob(blob), &record);
         Ok(())
     }
 
@@ -201,7 +200,7 @@ impl Apply<'_> {
         new_demand: &Demand,
     ) -> io::Result<usize> {
         let key = keys::repository_manifest(repo_manifest.repository, repo_manifest.digest);
-        let Some(mut record) = self.tx.message::<pb::RepositoryManifestRecord>(&key)? else {
+        let Some(mut record) = self.tx.get(&key)? else {
             return Ok(0);
         };
         let before = Demand::from(&record);
@@ -221,7 +220,7 @@ impl Apply<'_> {
                 apply.replace_blob_demand(&blob, Some(&before), Some(new_demand))
             })?;
         }
-        self.tx.put_message(key, &record);
+        self.tx.put(key, &record);
         Ok(work)
     }
 
@@ -235,14 +234,14 @@ impl Apply<'_> {
         let prefix = keys::links(blob);
         let found = self.tx.first(&prefix, &prefix, MAX_LINKS_TO_COUNT)?;
         if found.len() < MAX_LINKS_TO_COUNT {
-            let link_count = |value: &[u8]| value.try_into().map_or(0, u32::from_be_bytes);
-            let total: u32 = found.iter().map(|(_, value)| link_count(value)).sum();
+            let counts = found.iter().map(|(_, value)| value.decode());
+            let total = counts.sum::<io::Result<u32>>()?;
             let with_explicit_demand: u32 = record.wanted.iter().map(|demand| demand.links).sum();
             record.links_counted = true;
             record.links_by_default = total.saturating_sub(with_explicit_demand);
             self.change_placement(blob, |apply| {
                 record.only_by_prefix = record.links_by_default == 0;
-                apply.tx.put_message(keys::blob(blob), &record);
+                apply.tx.put(keys::blob(blob), &record);
                 Ok(())
             })?;
         }
@@ -262,7 +261,7 @@ impl Apply<'_> {
         repo_manifest: &RepositoryManifest,
     ) -> io::Result<pb::ManifestRecord> {
         let key = keys::repository_manifest(repo_manifest.repository, repo_manifest.digest);
-        let record: pb::RepositoryManifestRecord = self.tx.message(&key)?.unwrap_or_default();
+        let record = self.tx.get(&key)?.unwrap_or_default();
         self.tx.delete(key);
         self.tx.delete(keys::under_replicated(
             repo_manifest.repository,
@@ -312,8 +311,7 @@ impl Apply<'_> {
             }
             self.tx.delete(keys::manifest_bytes(repo_manifest.digest));
         } else {
-            self.tx
-                .put_message(keys::manifest(repo_manifest.digest), &manifest);
+            self.tx.put(keys::manifest(repo_manifest.digest), &manifest);
         }
         Ok(manifest)
     }
@@ -332,7 +330,7 @@ impl Apply<'_> {
             return Ok(());
         }
         let key = keys::blob(blob);
-        let mut record: pb::BlobRecord = self.tx.message(&key)?.unwrap_or_default();
+        let mut record = self.tx.get(&key)?.unwrap_or_default();
         if record.refs == 0 {
             self.clear_holders(blob)?;
             record.only_by_prefix = true;
@@ -341,8 +339,8 @@ impl Apply<'_> {
         record.refs += 1;
         record.size = size;
         record.zero_since_ms = 0;
-        self.tx.put_message(key, &record);
-        self.tx.put_new(reference_key, Vec::new());
+        self.tx.put(key, &record);
+        self.tx.put_new(reference_key, &());
         Ok(())
     }
 
@@ -354,7 +352,7 @@ impl Apply<'_> {
         }
         self.tx.delete(reference_key);
         let key = keys::blob(blob);
-        let mut record: pb::BlobRecord = self.tx.message(&key)?.unwrap_or_default();
+        let mut record = self.tx.get(&key)?.unwrap_or_default();
         record.refs = record.refs.saturating_sub(1);
         if record.refs == 0 {
             record.zero_since_ms = self.log_time_ms()?;
@@ -364,23 +362,20 @@ impl Apply<'_> {
             record.links_by_default = 0;
             self.clear_holders(blob)?;
         }
-        self.tx.put_message(key, &record);
+        self.tx.put(key, &record);
         Ok(())
     }
 
     /// Returns the number of manifests in the repository that link the blob.
     pub fn link_count(&self, repository: &str, blob: &Digest) -> io::Result<u32> {
-        let stored = self.tx.get(&keys::link(repository, blob))?;
-        Ok(stored
-            .and_then(|bytes| bytes.as_ref().try_into().ok())
-            .map_or(0, u32::from_be_bytes))
+        Ok(self.tx.get(keys::link(blob, repository))?.unwrap_or(0))
     }
 
     fn set_link_count(&mut self, repository: &str, blob: &Digest, link_count: u32) {
-        let key = keys::link(repository, blob);
+        let key = keys::link(blob, repository);
         match link_count {
             0 => self.tx.delete(key),
-            n => self.tx.put(key, n.to_be_bytes().to_vec()),
+            _ => self.tx.put(key, &link_count),
         }
     }
 }

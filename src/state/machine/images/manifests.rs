@@ -267,7 +267,7 @@ impl Apply<'_> {
         }
         if let Some(subject) = &push.subject {
             let key = keys::referrer(repo_manifest.repository, subject, &push.digest);
-            self.tx.put(key, Vec::new());
+            self.tx.mark(key);
         }
         for tag in &push.tags {
             let tag_record = self.new_tag_record(put, tag)?;
@@ -344,9 +344,9 @@ impl Apply<'_> {
             repositories: 0,
             absent: Vec::new(),
         };
-        self.tx.put_message(key, &record);
+        self.tx.put(key, &record);
         self.tx
-            .put_new(keys::manifest_bytes(&push.digest), put.bytes.clone());
+            .put_new(keys::manifest_bytes(&push.digest), &put.bytes);
         Ok(true)
     }
 }

@@ -9,7 +9,8 @@
 
 use std::io;
 
-use crate::db::decode::decode;
+use bytes::Bytes;
+
 use crate::model::fault::Fault;
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
@@ -105,7 +106,7 @@ impl Apply<'_> {
         digest: &Digest,
     ) -> io::Result<Option<pb::RepositoryManifestRecord>> {
         let key = keys::repository_manifest(repository, digest);
-        let mut record: Option<pb::RepositoryManifestRecord> = self.tx.message(&key)?;
+        let mut record = self.tx.get(&key)?;
         if let Some(record) = &mut record
             && record.provenance() == pb::Provenance::Unspecified
             && record.fetched
@@ -134,7 +135,7 @@ impl Apply<'_> {
             record.set_provenance(Provenance::of_manifest(&record).max(to).into());
             record.fetched = false;
             self.tx
-                .put_message(keys::repository_manifest(repository, digest), &record);
+                .put(keys::repository_manifest(repository, digest), &record);
         }
         Ok(())
     }
@@ -148,7 +149,7 @@ impl Apply<'_> {
             {
                 record.set_provenance(pb::Provenance::Imported);
                 self.tx
-                    .put_message(keys::repository_manifest(repository, &digest), &record);
+                    .put(keys::repository_manifest(repository, &digest), &record);
                 pending.extend(self.children(&digest)?);
             }
         }
@@ -160,29 +161,32 @@ impl Apply<'_> {
         let Some(cursor) = self.tx.get(keys::PROVENANCE_MIGRATION)? else {
             return Ok(DONE);
         };
-        let at_tags = cursor.starts_with(keys::TAGS);
-        let prefix = if at_tags {
-            keys::TAGS
-        } else {
-            keys::REPOSITORY_MANIFESTS
-        };
-        let batch = self.tx.first(prefix, &cursor, MIGRATION_BATCH_SIZE)?;
-        for (key, value) in &batch {
-            if at_tags {
-                let repository = keys::take_repository(key).unwrap_or_default();
-                let record = self.migrated_tag(repository, decode("tag record", value)?)?;
-                self.tx.put_message(key.clone(), &record);
-            } else if let Some((repository, digest)) = keys::take_repository_manifest(key)
-                && let Some(record) = self.migrated_manifest(repository, &digest)?
-            {
-                self.tx.put_message(key.clone(), &record);
+        let next = if keys::TAGS.owns(&cursor) {
+            // The manifests follow once no tag is left.
+            let mut last = keys::REPOSITORY_MANIFESTS.prefix().to_vec();
+            for (key, value) in self.tx.first(keys::TAGS, &cursor, MIGRATION_BATCH_SIZE)? {
+                let repository = keys::take_repository(&key).unwrap_or_default();
+                let record = self.migrated_tag(repository, value.decode()?)?;
+                self.tx.put(&key, &record);
+                last = key.into();
             }
-        }
-        let cursor_key = keys::PROVENANCE_MIGRATION.to_vec();
-        match batch.last() {
-            Some((last, _)) => self.tx.put(cursor_key, last.clone()),
-            None if at_tags => self.tx.put(cursor_key, keys::REPOSITORY_MANIFESTS),
-            None => self.tx.delete(cursor_key),
+            Some(last)
+        } else {
+            let batch = self
+                .tx
+                .first(keys::REPOSITORY_MANIFESTS, &cursor, MIGRATION_BATCH_SIZE)?;
+            for (key, _) in &batch {
+                if let Some((repository, digest)) = keys::take_repository_manifest(key)
+                    && let Some(record) = self.migrated_manifest(repository, &digest)?
+                {
+                    self.tx.put(key, &record);
+                }
+            }
+            batch.last().map(|(key, _)| key.to_vec())
+        };
+        match next {
+            Some(next) => self.tx.put(keys::PROVENANCE_MIGRATION, &Bytes::from(next)),
+            None => self.tx.delete(keys::PROVENANCE_MIGRATION),
         }
         Ok(DONE)
     }

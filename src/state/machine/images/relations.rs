@@ -5,11 +5,10 @@
 
 use std::io;
 
-use crate::db::decode::{decode, invalid};
+use crate::db::decode::invalid;
 use crate::model::fault::Fault;
 use crate::model::oci::{Digest, Tag, referrers_tag, subject_of_tag};
-use crate::model::proto::state::v1 as pb;
-use crate::state::keys;
+use crate::state::keys::{self, Codec, Key};
 use crate::state::machine::context::Apply;
 
 /// The maximum number of attached tags deleted with one image. Signing tools create at most four.
@@ -17,11 +16,15 @@ const MAX_ATTACHED_TAGS: usize = 16;
 
 impl Apply<'_> {
     pub fn has_manifest(&self, repository: &str, digest: &Digest) -> io::Result<bool> {
-        self.tx.has(&keys::repository_manifest(repository, digest))
+        self.tx.has(keys::repository_manifest(repository, digest))
     }
 
     /// Returns the digests that follow `prefix` in the first `limit` keys under it.
-    pub fn digests_under(&self, prefix: &[u8], limit: usize) -> io::Result<Vec<Digest>> {
+    pub fn digests_under<C: Codec>(
+        &self,
+        prefix: &Key<C>,
+        limit: usize,
+    ) -> io::Result<Vec<Digest>> {
         let pairs = self.tx.first(prefix, prefix, limit)?.into_iter();
         Ok(pairs
             .filter_map(|(key, _)| Some(keys::take_digest(&key[prefix.len()..])?.0))
@@ -49,13 +52,14 @@ impl Apply<'_> {
         repository: &str,
         subject: &Digest,
     ) -> io::Result<Vec<(Tag, Digest)>> {
-        let mut prefix = keys::tag(repository, &referrers_tag(subject));
         // The referrers tag has no suffix, and a scan needs a prefix that is shorter than its keys.
-        prefix.pop();
+        let mut start = referrers_tag(subject);
+        start.pop();
+        let prefix = keys::tag(repository, &start);
         let mut attached = Vec::new();
         for (key, value) in self.tx.first(&prefix, &prefix, MAX_ATTACHED_TAGS)? {
             let tag = parse_tag(&key[keys::tags(repository).len()..])?;
-            let record: pb::TagRecord = decode("tag record", &value)?;
+            let record = value.decode()?;
             if subject_of_tag(tag.as_str()).as_ref() == Some(subject) {
                 attached.push((tag, record.digest.parse().map_err(invalid)?));
             }
@@ -120,10 +124,8 @@ impl Apply<'_> {
 
     /// Returns whether the manifest has a tag, a parent index, or a subject that retains it.
     pub fn is_needed(&self, repository: &str, digest: &Digest) -> io::Result<bool> {
-        let has_any =
-            |prefix: &[u8]| Ok::<_, io::Error>(!self.tx.page(prefix, prefix, 1)?.is_empty());
-        Ok(has_any(&keys::tags_of(repository, digest))?
-            || has_any(&keys::indexes(repository, digest))?
+        Ok(self.tx.has_any(keys::tags_of(repository, digest))?
+            || self.tx.has_any(keys::indexes(repository, digest))?
                 && !Fault::DeletesPartsOfIndexes.is_injected()
             || self.is_retained_by_subject(repository, digest)?)
     }

@@ -31,21 +31,21 @@ impl Apply<'_> {
             return Ok(());
         }
         let key = keys::repository(name);
-        let mut record: pb::RepositoryRecord = self.tx.message(&key)?.unwrap_or_default();
+        let mut record = self.tx.get(&key)?.unwrap_or_default();
         record.manifests += 1;
-        self.tx.put_message(key, &record);
+        self.tx.put(key, &record);
         Ok(())
     }
 
     /// Decrements the manifest count, and deletes the repository with its last manifest.
     pub(super) fn decrement_manifest_count(&mut self, name: &str) -> io::Result<()> {
         let key = keys::repository(name);
-        let mut record: pb::RepositoryRecord = self.tx.message(&key)?.unwrap_or_default();
+        let mut record = self.tx.get(&key)?.unwrap_or_default();
         record.manifests = record.manifests.saturating_sub(1);
         if record.manifests == 0 {
             self.tx.delete(key);
         } else {
-            self.tx.put_message(key, &record);
+            self.tx.put(key, &record);
         }
         Ok(())
     }
@@ -58,7 +58,7 @@ impl Apply<'_> {
             return Ok(());
         }
         let key = keys::repository(&put.repository);
-        let Some(mut record) = self.tx.message::<pb::RepositoryRecord>(&key)? else {
+        let Some(mut record) = self.tx.get(&key)? else {
             return Ok(());
         };
         if record.pushed_at_ms == 0
@@ -71,7 +71,7 @@ impl Apply<'_> {
         if let Some(description) = description(put) {
             record.description = description;
         }
-        self.tx.put_message(key, &record);
+        self.tx.put(key, &record);
         Ok(())
     }
 
@@ -82,10 +82,10 @@ impl Apply<'_> {
             if let Ok(digest) = pull.digest.parse() {
                 self.update_pull_time(&pull.repository, &digest, pull.at_ms)?;
             }
-            let stored = self.tx.message::<pb::RepositoryRecord>(&key)?;
+            let stored = self.tx.get(&key)?;
             if let Some(mut record) = stored.filter(|record| record.pulled_at_ms < pull.at_ms) {
                 record.pulled_at_ms = pull.at_ms;
-                self.tx.put_message(key, &record);
+                self.tx.put(key, &record);
             }
         }
         Ok(DONE)

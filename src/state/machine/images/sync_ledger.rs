@@ -35,10 +35,7 @@ impl Apply<'_> {
             if entry.digest.is_empty() {
                 self.tx.delete(key);
             } else {
-                self.tx.put(
-                    key,
-                    [&self.index.to_be_bytes(), entry.digest.as_bytes()].concat(),
-                );
+                self.tx.put(key, &(self.index, entry.digest.clone()));
             }
         }
         Ok(DONE)

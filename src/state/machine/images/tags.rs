@@ -5,9 +5,6 @@
 
 use std::io;
 
-use prost::Message;
-
-use crate::db::decode::decode;
 use crate::model::fault::Fault;
 use crate::model::oci::{Digest, Tag};
 use crate::model::policy::Effective;
@@ -46,7 +43,7 @@ pub fn immutable_tag_refusal(policy: &Effective, tag: &Tag, digest: &str) -> Opt
 
 impl Apply<'_> {
     pub fn tag_record(&self, repository: &str, tag: &str) -> io::Result<Option<pb::TagRecord>> {
-        self.tx.message(&keys::tag(repository, tag))
+        self.tx.get(keys::tag(repository, tag))
     }
 
     /// Creates or moves a tag. A write that does not change the digest adds no history or event.
@@ -67,8 +64,7 @@ impl Apply<'_> {
             if is_push && self.supports(VERSION_WITH_TAG_HISTORY_DETAILS)? {
                 unchanged.moved_at_ms = unchanged.moved_at_ms.max(new.moved_at_ms);
                 unchanged.index = self.index;
-                self.tx
-                    .put_message(keys::tag(repository, tag.as_str()), &unchanged);
+                self.tx.put(keys::tag(repository, tag.as_str()), &unchanged);
             }
             return Ok(());
         }
@@ -78,11 +74,10 @@ impl Apply<'_> {
         new.index = self.index;
         self.append_history(repository, tag.as_str(), &mut new)?;
         self.emit_tag_event(repository, tag.as_str(), &new, "")?;
-        self.tx
-            .put_message(keys::tag(repository, tag.as_str()), &new);
+        self.tx.put(keys::tag(repository, tag.as_str()), &new);
         if let Ok(digest) = new.digest.parse::<Digest>() {
             let key = keys::tag_of(repository, &digest, tag.as_str());
-            self.tx.put_new(key, Vec::new());
+            self.tx.put_new(key, &());
         }
         self.count_tag(repository, tag.as_str(), true)
     }
@@ -108,18 +103,14 @@ impl Apply<'_> {
         record.checked_at_ms = new.checked_at_ms;
         record.moved_at_ms = record.moved_at_ms.max(new.moved_at_ms);
         record.index = self.index;
-        self.tx
-            .put_message(keys::tag(repository, tag.as_str()), &record);
+        self.tx.put(keys::tag(repository, tag.as_str()), &record);
         Ok(())
     }
 
     /// Returns the tag's history, oldest entry first.
     pub fn history(&self, repository: &str, tag: &str) -> io::Result<Vec<pb::TagRecord>> {
-        let entries = self.tx.scan(&keys::tag_history(repository, tag))?;
-        entries
-            .iter()
-            .map(|(_, value)| decode("tag record", value))
-            .collect()
+        let entries = self.tx.scan(keys::tag_history(repository, tag))?;
+        entries.iter().map(|(_, value)| value.decode()).collect()
     }
 
     /// Returns whether the tag is deleted and none of its former images can be restored.
@@ -127,7 +118,7 @@ impl Apply<'_> {
         for entry in self.history(repository, tag)? {
             if let Ok(digest) = entry.digest.parse()
                 && (self.has_manifest(repository, &digest)?
-                    || self.tx.has(&keys::binned(repository, &digest))?)
+                    || self.tx.has(keys::binned(repository, &digest))?)
             {
                 return Ok(false);
             }
@@ -183,7 +174,7 @@ impl Apply<'_> {
             }
         }
         let key = keys::tag_history_at(repository, tag, self.index);
-        self.tx.put(key, record.encode_to_vec());
+        self.tx.put(key, record);
         Ok(())
     }
 }

@@ -109,19 +109,19 @@ impl Apply<'_> {
         if !self.supports(VERSION_WITH_USAGE)? {
             return Ok(false);
         }
-        let walk: Option<pb::UsageWalkRecord> = self.tx.message(keys::USAGE_WALK)?;
+        let walk = self.tx.get(keys::USAGE_WALK)?;
         Ok(walk.is_none_or(|walk| key <= cursor(&walk)))
     }
 
     /// Returns whether a repository under `prefix`, other than `except`, links the blob.
     fn is_linked_under(&self, prefix: &str, blob: &Digest, except: &str) -> io::Result<bool> {
-        if prefix != except && self.tx.has(&keys::link(prefix, blob))? {
+        if prefix != except && self.tx.has(keys::link(blob, prefix))? {
             return Ok(true);
         }
         let links = keys::links(blob);
         let key_prefix = match prefix {
             ALL => links.clone(),
-            prefix => keys::link(&format!("{prefix}/"), blob),
+            prefix => keys::link(blob, &format!("{prefix}/")),
         };
         let mut after = key_prefix.clone();
         loop {
@@ -145,12 +145,12 @@ impl Apply<'_> {
         change: impl Fn(&mut pb::UsageRecord),
     ) -> io::Result<()> {
         let key = keys::usage(prefix);
-        let mut usage: pb::UsageRecord = self.tx.message(&key)?.unwrap_or_default();
+        let mut usage = self.tx.get(&key)?.unwrap_or_default();
         change(&mut usage);
         if usage == pb::UsageRecord::default() {
             self.tx.delete(key)
         } else {
-            self.tx.put_message(key, &usage)
+            self.tx.put(key, &usage)
         }
         Ok(())
     }
@@ -164,7 +164,7 @@ impl Apply<'_> {
             if max_bytes.is_none() && max_tags.is_none() {
                 continue;
             }
-            let usage: pb::UsageRecord = self.tx.message(&keys::usage(prefix))?.unwrap_or_default();
+            let usage = self.tx.get(keys::usage(prefix))?.unwrap_or_default();
             let mut bytes = 0;
             for (blob, size) in new.blobs.iter().filter(|_| max_bytes.is_some()) {
                 if !self.is_linked_under(prefix, blob, "")? {
@@ -193,7 +193,7 @@ impl Apply<'_> {
     /// Runs one step of the backfill, in key order: first blobs with all their links, then tags.
     /// Each step is bounded, so that it cannot stall the log.
     pub fn backfill_usage(&mut self) -> Decision {
-        let Some(mut walk) = self.tx.message::<pb::UsageWalkRecord>(keys::USAGE_WALK)? else {
+        let Some(mut walk) = self.tx.get(keys::USAGE_WALK)? else {
             return Ok(DONE);
         };
         let mut budget = BACKFILL_BATCH_SIZE;
@@ -203,7 +203,7 @@ impl Apply<'_> {
                 .first()
                 .and_then(|(key, _)| keys::take_digest(&key[1..]))
             else {
-                walk.blob = [keys::LINKS, &[AFTER_ALL_NAMES]].concat().into();
+                walk.blob = [keys::LINKS.prefix(), &[AFTER_ALL_NAMES]].concat().into();
                 break;
             };
             budget = budget.saturating_sub(self.count_blob(&digest)?);
@@ -214,10 +214,10 @@ impl Apply<'_> {
         if budget > 0 {
             let tags = self.tx.first(keys::TAGS, &walk.tag, budget)?;
             let Some((last, _)) = tags.last() else {
-                self.tx.delete(keys::USAGE_WALK.to_vec());
+                self.tx.delete(keys::USAGE_WALK);
                 return Ok(DONE);
             };
-            walk.tag = last.clone().into();
+            walk.tag = last.to_vec().into();
             for (key, _) in &tags {
                 let name = key[1..].split(|byte| *byte == 0).next().unwrap_or_default();
                 for prefix in ancestors(&String::from_utf8_lossy(name)) {
@@ -225,7 +225,7 @@ impl Apply<'_> {
                 }
             }
         }
-        self.tx.put_message(keys::USAGE_WALK.to_vec(), &walk);
+        self.tx.put(keys::USAGE_WALK, &walk);
         Ok(DONE)
     }
 

@@ -9,15 +9,13 @@
 //!
 //! The API validates filters and schedules, because their parsers can differ between releases.
 
-use std::collections::BTreeMap;
 use std::io;
 
 use prost::Message;
-use serde::{Deserialize, Serialize};
 
-use crate::db::decode::decode;
 use crate::model::proto::state::v1 as pb;
 use crate::model::sync::check_rule_name;
+use crate::state::json_records::PausedRules;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::refusal::{self, invalid};
@@ -25,19 +23,6 @@ use crate::state::machine::refusal::{self, invalid};
 const MAX_RULES: usize = 100;
 const MAX_SETTINGS_BYTES: usize = 64 << 10;
 const MAX_REPORT_BYTES: usize = 128 << 10;
-
-/// The rules that the last restore or recovery paused, each with the end of its last run. Stored as
-/// JSON. No log command changes it, so that every release reaches the same state.
-#[derive(Default, Serialize, Deserialize)]
-pub(crate) struct PausedRules(BTreeMap<String, u64>);
-
-impl PausedRules {
-    /// Returns whether the rule is still paused for that reason: it has completed no run since.
-    pub fn covers(&self, name: &str, record: &pb::ReplicationRuleRecord) -> bool {
-        record.settings.as_ref().is_some_and(|it| it.paused)
-            && self.0.get(name) == Some(&record.finished_at_ms)
-    }
-}
 
 impl Apply<'_> {
     /// Stores a rule's settings. A change cancels the current run, and requests a new one unless
@@ -49,7 +34,7 @@ impl Apply<'_> {
             return Err(refusal::rule_too_large(MAX_SETTINGS_BYTES).into());
         }
         let key = keys::replication_rule(&put.name);
-        let stored: Option<pb::ReplicationRuleRecord> = self.tx.message(&key)?;
+        let stored = self.tx.get(&key)?;
         let created = stored.is_none();
         if created && self.tx.scan(keys::REPLICATION_RULES)?.len() >= MAX_RULES {
             return Err(refusal::too_many_rules(MAX_RULES).into());
@@ -70,7 +55,7 @@ impl Apply<'_> {
         record.settings = Some(settings);
         record.changed_at_ms = put.at_ms;
         record.revision = self.index;
-        self.tx.put_message(key, &record);
+        self.tx.put(key, &record);
         Ok(pb::outcome::Result::Done(pb::Done { created }))
     }
 
@@ -131,12 +116,14 @@ impl Apply<'_> {
     /// Pauses every rule, and cancels its runs. After a restore or recovery, a rule would copy images
     /// that have since been replaced or deleted.
     pub(crate) fn pause_replication_rules(&mut self) -> io::Result<()> {
-        let earlier = self.tx.json(keys::RULES_PAUSED_BY_RESTORE)?;
-        let earlier: PausedRules = earlier.unwrap_or_default();
+        let earlier = self
+            .tx
+            .get(keys::RULES_PAUSED_BY_RESTORE)?
+            .unwrap_or_default();
         let mut paused = PausedRules::default();
         for (key, value) in self.tx.scan(keys::REPLICATION_RULES)? {
-            let name = String::from_utf8_lossy(&key[keys::REPLICATION_RULES.len()..]).into_owned();
-            let mut record: pb::ReplicationRuleRecord = decode("replication rule", &value)?;
+            let name = String::from_utf8_lossy(&key[1..]).into_owned();
+            let mut record = value.decode()?;
             if earlier.covers(&name, &record) || !record.settings.get_or_insert_default().paused {
                 paused.0.insert(name, record.finished_at_ms);
             }
@@ -144,10 +131,10 @@ impl Apply<'_> {
             record.run = None;
             record.requested_at_ms = 0;
             record.revision = self.index;
-            self.tx.put_message(key, &record);
+            self.tx.put(key, &record);
         }
-        self.tx
-            .put_json(keys::RULES_PAUSED_BY_RESTORE.to_vec(), &paused)
+        self.tx.put(keys::RULES_PAUSED_BY_RESTORE, &paused);
+        Ok(())
     }
 
     /// Updates a rule if it exists and, if `revision` is given, still has that revision.
@@ -158,14 +145,14 @@ impl Apply<'_> {
         update: impl FnOnce(&mut pb::ReplicationRuleRecord),
     ) -> Decision {
         let key = keys::replication_rule(name);
-        let Some(mut record) = self.tx.message::<pb::ReplicationRuleRecord>(&key)? else {
+        let Some(mut record) = self.tx.get(&key)? else {
             return Err(refusal::unknown_rule().into());
         };
         if revision.is_some_and(|revision| revision != record.revision) {
             return Err(refusal::rule_changed().into());
         }
         update(&mut record);
-        self.tx.put_message(key, &record);
+        self.tx.put(key, &record);
         Ok(DONE)
     }
 }

@@ -11,7 +11,6 @@ use std::io;
 
 use prost::Message;
 
-use crate::model::exposure::summarize;
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::model::scanner::{REPORT_ANNOTATION, Scanner};
@@ -31,7 +30,7 @@ impl Apply<'_> {
         let record = put.scanner.clone().unwrap_or_default();
         let mut new = Scanner::from_record(&put.name, record).map_err(invalid)?;
         let key = keys::scanner(&put.name);
-        let old: Option<pb::ScannerRecord> = self.tx.message(&key)?;
+        let old = self.tx.get(&key)?;
         let created = old.is_none();
         if created && self.tx.scan(keys::SCANNERS)?.len() >= MAX_SCANNERS {
             return Err(refusal::too_many(MAX_SCANNERS, "scanners").into());
@@ -41,7 +40,7 @@ impl Apply<'_> {
             // `covers_from` is the log index since which the scanner has covered this prefix.
             new.settings.covers_from = unchanged.map_or(self.index, |old| old.covers_from);
         }
-        self.tx.put_message(key, &new.settings);
+        self.tx.put(key, &new.settings);
         Ok(pb::outcome::Result::Done(pb::Done { created }))
     }
 
@@ -67,11 +66,11 @@ impl Apply<'_> {
         if is_too_large || command.signers.len() > MAX_SIGNERS {
             return Err(refusal::legacy_scan_too_large().into());
         }
-        if !self.tx.has(&keys::manifest(&digest))? {
+        if !self.tx.has(keys::manifest(&digest))? {
             return Ok(DONE);
         }
         let key = keys::scan_results(&digest);
-        let mut record: pb::VerdictRecord = self.tx.message(&key)?.unwrap_or_default();
+        let mut record = self.tx.get(&key)?.unwrap_or_default();
         record.findings = command.findings.clone().or(record.findings);
         // Repositories that share the image may trust other keys, so existing signers are retained.
         record.signers.retain(|key| !command.signers.contains(key));
@@ -87,8 +86,8 @@ impl Apply<'_> {
         let Ok(digest) = note.digest.parse::<Digest>() else {
             return Err(refusal::bad_inspection().into());
         };
-        if self.tx.has(&keys::manifest(&digest))? {
-            self.tx.put_message(keys::inspection(&digest), note);
+        if self.tx.has(keys::manifest(&digest))? {
+            self.tx.put(keys::inspection(&digest), note);
         }
         Ok(DONE)
     }
@@ -101,11 +100,11 @@ impl Apply<'_> {
         if new.encoded_len() > MAX_RESULT_BYTES {
             return Err(refusal::scan_too_large().into());
         }
-        if !self.tx.has(&keys::manifest(&digest))? || !self.tx.has(&keys::scanner(&new.scanner))? {
+        if !self.tx.has(keys::manifest(&digest))? || !self.tx.has(keys::scanner(&new.scanner))? {
             return Ok(DONE);
         }
         let key = keys::scan_results(&digest);
-        let mut record: pb::VerdictRecord = self.tx.message(&key)?.unwrap_or_default();
+        let mut record = self.tx.get(&key)?.unwrap_or_default();
         let legacy = record.findings.take().map(|findings| pb::ScanRecord {
             scanner: findings.scanner.clone(),
             findings: Some(findings),
@@ -120,7 +119,7 @@ impl Apply<'_> {
                 if scan.findings.is_none() {
                     (scan.findings, scan.adapter) = (old.findings, old.adapter);
                 }
-            } else if self.tx.has(&keys::scanner(&old.scanner))?
+            } else if self.tx.has(keys::scanner(&old.scanner))?
                 && !others
                     .iter()
                     .any(|kept: &pb::ScanRecord| kept.scanner == old.scanner)
@@ -139,9 +138,9 @@ impl Apply<'_> {
 
     /// Stores an image's results and, from cluster version 13 on, their summary for the search.
     fn put_scan_results(&mut self, digest: &Digest, record: &pb::VerdictRecord) -> io::Result<()> {
-        self.tx.put_message(keys::scan_results(digest), record);
+        self.tx.put(keys::scan_results(digest), record);
         if self.supports(VERSION_WITH_SCANS_PER_SCANNER)? {
-            self.tx.put(keys::scan_summary(digest), summarize(record));
+            self.tx.put(keys::scan_summary(digest), record);
         }
         Ok(())
     }
@@ -151,7 +150,7 @@ impl Apply<'_> {
     /// version 13.
     pub(crate) fn is_internal(&self, repository: &str, digest: &Digest) -> io::Result<bool> {
         let key = keys::repository_manifest(repository, digest);
-        let record: pb::RepositoryManifestRecord = self.tx.message(&key)?.unwrap_or_default();
+        let record = self.tx.get(&key)?.unwrap_or_default();
         // Earlier versions did not mark their reports. No account can be named `local`.
         if record.provenance() == pb::Provenance::Unspecified
             && record.actor == "local"
@@ -168,11 +167,10 @@ impl Apply<'_> {
     pub(crate) fn clear_internal(&mut self, repository: &str, digest: &Digest) -> io::Result<()> {
         if self.is_internal(repository, digest)? {
             let key = keys::repository_manifest(repository, digest);
-            let mut record: pb::RepositoryManifestRecord =
-                self.tx.message(&key)?.unwrap_or_default();
+            let mut record = self.tx.get(&key)?.unwrap_or_default();
             record.internal = false;
             record.set_provenance(pb::Provenance::Pushed);
-            self.tx.put_message(key, &record);
+            self.tx.put(key, &record);
         }
         Ok(())
     }

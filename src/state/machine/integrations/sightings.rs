@@ -5,7 +5,6 @@
 
 use std::io;
 
-use crate::db::decode::decode;
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision};
@@ -27,7 +26,7 @@ impl Apply<'_> {
         reference: &str,
     ) -> io::Result<Vec<pb::Sighting>> {
         let key = keys::sightings(repository, reference);
-        let Some(record) = self.tx.message::<pb::SightingsRecord>(&key)? else {
+        let Some(record) = self.tx.get(&key)? else {
             return Ok(Vec::new());
         };
         let cached = self.cached_digest(repository, reference)?;
@@ -43,7 +42,7 @@ impl Apply<'_> {
     pub fn record_sighting(&mut self, seen: &pb::NoteSighting) -> Decision {
         let key = keys::sightings(&seen.repository, &seen.reference);
         for (other, value) in self.tx.first(keys::SIGHTINGS, &key, SWEEP_SIZE)? {
-            if decode::<pb::SightingsRecord>("sightings", &value)?.expires_at_ms < seen.at_ms {
+            if value.decode()?.expires_at_ms < seen.at_ms {
                 self.tx.delete(other);
             }
         }
@@ -74,7 +73,7 @@ impl Apply<'_> {
             sightings,
             expires_at_ms: seen.expires_at_ms,
         };
-        self.tx.put_message(key, &record);
+        self.tx.put(key, &record);
         Ok(DONE)
     }
 }

@@ -5,7 +5,7 @@
 
 use std::io;
 
-use crate::db::decode::{decode_json, invalid};
+use crate::db::decode::invalid;
 use crate::model::policy::{KeylessSigner, Prefix, SignerRules, Trust, Unsigned};
 use crate::model::proto::state::v1 as pb;
 use crate::model::wire::Wire;
@@ -20,14 +20,11 @@ impl Apply<'_> {
     pub(crate) fn signers(&self) -> io::Result<Vec<KeylessSigner>> {
         let mut signers = Vec::new();
         for (key, value) in self.tx.scan(keys::SIGNERS)? {
-            let end = value
-                .iter()
-                .position(|byte| *byte == b'\n')
-                .ok_or_else(|| invalid("invalid signer record"))?;
+            let (rules, roots) = value.into_value()?;
             signers.push(KeylessSigner {
-                name: String::from_utf8_lossy(&key[keys::SIGNERS.len()..]).into_owned(),
-                rules: decode_json(&value[..end])?,
-                roots: value.slice(end + 1..),
+                name: String::from_utf8_lossy(&key[1..]).into_owned(),
+                rules,
+                roots,
             });
         }
         Ok(signers)
@@ -48,13 +45,7 @@ impl Apply<'_> {
         if !self.tx.has(&key)? && self.tx.scan(keys::SIGNERS)?.len() >= MAX_SIGNERS {
             return Err(refusal::too_many(MAX_SIGNERS, "signers").into());
         }
-        self.tx.put(
-            key,
-            format!(
-                "{}\n{roots}",
-                serde_json::to_string(&rules).map_err(invalid)?
-            ),
-        );
+        self.tx.put(key, &(rules, roots.clone()));
         Ok(DONE)
     }
 
@@ -78,7 +69,7 @@ impl Apply<'_> {
             .tx
             .scan(keys::POLICIES)?
             .into_iter()
-            .map(|(key, _)| String::from_utf8_lossy(&key[keys::POLICIES.len()..]).into_owned());
+            .map(|(key, _)| String::from_utf8_lossy(&key[1..]).into_owned());
         for name in before
             .iter()
             .map(|it| it.rules.prefix.clone())

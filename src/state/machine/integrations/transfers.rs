@@ -3,9 +3,8 @@
 use std::cmp::Reverse;
 use std::io;
 
-use crate::db::decode::decode;
 use crate::model::proto::state::v1 as pb;
-use crate::state::keys;
+use crate::state::keys::{self, Key, Proto};
 use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::refusal;
 use crate::state::machine::version::VERSION_WITH_FAIR_TRANSFER_REPORTS;
@@ -19,7 +18,7 @@ pub(crate) const MAX_TRANSFER_NAME_BYTES: usize = 300;
 const PROTECTION_MS: u64 = 7 * 24 * 3600 * 1000;
 
 /// A report and its key.
-type StoredReport = (Vec<u8>, pb::TransferRecord);
+type StoredReport = (Key<Proto<pb::TransferRecord>>, pb::TransferRecord);
 
 /// Returns the eviction priority of `old` (lowest first), or `None` if `new` may not evict it.
 /// Reports that are no longer protected come first, then the oldest report of the account with the
@@ -62,7 +61,7 @@ impl Apply<'_> {
             let evicted = evicted.ok_or_else(refusal::transfers_full)?;
             self.tx.delete(evicted.clone());
         }
-        self.tx.put_message(keys::transfer(&command.name), &record);
+        self.tx.put(keys::transfer(&command.name), &record);
         Ok(DONE)
     }
 
@@ -72,7 +71,7 @@ impl Apply<'_> {
         let mut others: Vec<StoredReport> = Vec::new();
         for (key, value) in self.tx.scan(keys::TRANSFERS)? {
             if key != own_key {
-                others.push((key, decode("transfer record", &value)?));
+                others.push((key, value.decode()?));
             }
         }
         // The sort is stable, so reports of the same age stay in key order.

@@ -7,7 +7,6 @@
 
 use std::io;
 
-use crate::db::decode::decode;
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::model::running::RunningCache;
@@ -42,7 +41,7 @@ impl Apply<'_> {
         let mut record = new.settings;
         // `allowances` are the rate limits that the upstream reported, which an update retains.
         record.allowances = before.map_or(Vec::new(), |before| before.settings.allowances.clone());
-        self.tx.put_message(keys::upstream(&new.name), &record);
+        self.tx.put(keys::upstream(&new.name), &record);
         Ok(pb::outcome::Result::Done(pb::Done {
             created: before.is_none(),
         }))
@@ -51,15 +50,15 @@ impl Apply<'_> {
     /// Requires a login for the cache misses of each upstream that has credentials and no `allow`.
     pub(crate) fn require_upstream_logins(&mut self) -> io::Result<()> {
         for (key, value) in self.tx.scan(keys::UPSTREAMS)? {
-            let mut record: pb::UpstreamRecord = decode("upstream", &value)?;
-            let name = String::from_utf8_lossy(&key[keys::UPSTREAMS.len()..]).into_owned();
+            let mut record = value.decode()?;
+            let name = String::from_utf8_lossy(&key[1..]).into_owned();
             let has_credentials = !record.user.is_empty()
                 || record.ecr.is_some()
-                || self.tx.json::<bool>(&keys::acr_login(&name))? == Some(true);
+                || self.tx.get(keys::acr_login(&name))? == Some(true);
             if has_credentials && !record.needs_login && record.allow.is_empty() {
                 record.needs_login = true;
                 record.login_is_default = true;
-                self.tx.put_message(key, &record);
+                self.tx.put(key, &record);
             }
         }
         Ok(())
@@ -67,14 +66,14 @@ impl Apply<'_> {
 
     pub fn remove_upstream(&mut self, remove: &pb::RemoveUpstream) -> Decision {
         let key = keys::upstream(&remove.name);
-        if self.tx.get(&key)?.is_none() {
+        if !self.tx.has(&key)? {
             return Err(refusal::unknown_upstream(&remove.name).into());
         }
         self.tx.delete(key);
         for key in [
-            keys::running_cache(&remove.name),
-            keys::token_hosts(&remove.name),
-            keys::acr_login(&remove.name),
+            keys::running_cache(&remove.name).to_vec(),
+            keys::token_hosts(&remove.name).to_vec(),
+            keys::acr_login(&remove.name).to_vec(),
         ] {
             if self.tx.has(&key)? {
                 self.tx.delete(key);
@@ -85,29 +84,29 @@ impl Apply<'_> {
 
     pub(crate) fn set_token_hosts(&mut self, set: &pb::SetTokenHosts) -> Decision {
         let pb::SetTokenHosts { name, hosts } = set;
-        if !self.tx.has(&keys::upstream(name))? {
+        if !self.tx.has(keys::upstream(name))? {
             return Err(refusal::unknown_upstream(name).into());
         }
-        self.tx.put_json(keys::token_hosts(name), hosts)?;
+        self.tx.put(keys::token_hosts(name), hosts);
         Ok(DONE)
     }
 
     pub(crate) fn set_acr_login(&mut self, set: &pb::SetAcrLogin) -> Decision {
         let pb::SetAcrLogin { name, is_enabled } = set;
-        if !self.tx.has(&keys::upstream(name))? {
+        if !self.tx.has(keys::upstream(name))? {
             return Err(refusal::unknown_upstream(name).into());
         }
-        self.tx.put_json(keys::acr_login(name), is_enabled)?;
+        self.tx.put(keys::acr_login(name), is_enabled);
         Ok(DONE)
     }
 
     pub(crate) fn set_running_cache(&mut self, set: &pb::SetRunningCache) -> Decision {
         let name = &set.name;
         let settings = RunningCache::from_wire(set.settings.clone());
-        if !self.tx.has(&keys::upstream(name))? {
+        if !self.tx.has(keys::upstream(name))? {
             return Err(refusal::unknown_upstream(name).into());
         }
-        self.tx.put_json(keys::running_cache(name), &settings)?;
+        self.tx.put(keys::running_cache(name), &settings);
         Ok(DONE)
     }
 
@@ -132,7 +131,7 @@ impl Apply<'_> {
                 };
             }
             let key = keys::tag(&checked.repository, &checked.tag);
-            self.tx.put_message(key, &record);
+            self.tx.put(key, &record);
         }
         Ok(DONE)
     }
@@ -153,10 +152,10 @@ impl Apply<'_> {
         at_ms: u64,
     ) -> io::Result<()> {
         let key = keys::repository_manifest(repository, digest);
-        let record: Option<pb::RepositoryManifestRecord> = self.tx.message(&key)?;
+        let record = self.tx.get(&key)?;
         if let Some(mut record) = record.filter(|record| record.pulled_at_ms < at_ms) {
             record.pulled_at_ms = at_ms;
-            self.tx.put_message(key, &record);
+            self.tx.put(key, &record);
         }
         Ok(())
     }
@@ -164,14 +163,14 @@ impl Apply<'_> {
     /// Records the rate limit that an upstream last reported to one region.
     pub fn record_rate_limit(&mut self, command: &pb::NoteAllowance) -> Decision {
         let key = keys::upstream(&command.upstream);
-        let record: Option<pb::UpstreamRecord> = self.tx.message(&key)?;
+        let record = self.tx.get(&key)?;
         if let (Some(mut record), Some(new)) = (record, &command.allowance) {
             let rate_limits = &mut record.allowances;
             rate_limits.retain(|existing| existing.region != new.region);
             rate_limits.push(new.clone());
             rate_limits.sort_by(|one, other| one.region.cmp(&other.region));
             rate_limits.truncate(MAX_RATE_LIMITS);
-            self.tx.put_message(key, &record);
+            self.tx.put(key, &record);
         }
         Ok(DONE)
     }

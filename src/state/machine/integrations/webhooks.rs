@@ -10,7 +10,6 @@
 
 use std::io;
 
-use crate::db::decode::decode;
 use crate::model::oci::{Digest, subject_of_tag};
 use crate::model::proto::state::v1 as pb;
 use crate::model::webhook::{Kind, Webhook, awaits_pullable};
@@ -35,12 +34,12 @@ fn truncated(response: &str) -> String {
 
 impl Apply<'_> {
     fn webhook(&self, name: &str) -> io::Result<Option<pb::WebhookRecord>> {
-        self.tx.message(&keys::webhook(name))
+        self.tx.get(keys::webhook(name))
     }
 
     /// Returns the range of stored event numbers.
     pub(crate) fn event_range(&self) -> io::Result<pb::EventsRecord> {
-        let range: Option<pb::EventsRecord> = self.tx.message(keys::EVENT_RANGE)?;
+        let range = self.tx.get(keys::EVENT_RANGE)?;
         Ok(range.unwrap_or(pb::EventsRecord { first: 1, next: 1 }))
     }
 
@@ -64,7 +63,7 @@ impl Apply<'_> {
             index: self.index,
             ..new.settings
         };
-        self.tx.put_message(keys::webhook(&put.name), &record);
+        self.tx.put(keys::webhook(&put.name), &record);
         Ok(pb::outcome::Result::Done(pb::Done { created }))
     }
 
@@ -74,7 +73,7 @@ impl Apply<'_> {
             return Err(refusal::unknown("webhook", &remove.name).into());
         }
         self.tx.delete(key);
-        for (key, _) in self.tx.scan(&keys::rejected_events(&remove.name))? {
+        for (key, _) in self.tx.scan(keys::rejected_events(&remove.name))? {
             self.tx.delete(key);
         }
         Ok(DONE)
@@ -111,7 +110,7 @@ impl Apply<'_> {
         if let Some(last_error) = &mut record.trouble {
             last_error.answer = truncated(&last_error.answer);
         }
-        self.tx.put_message(keys::webhook(&command.name), &record);
+        self.tx.put(keys::webhook(&command.name), &record);
         Ok(DONE)
     }
 
@@ -121,12 +120,12 @@ impl Apply<'_> {
             return Err(refusal::unknown("webhook", &reject.name).into());
         };
         let is_current = reject.replay == webhook.replay && reject.event >= webhook.next;
-        let append_event: Option<pb::EventRecord> = self.tx.message(&keys::event(reject.event))?;
+        let append_event = self.tx.get(keys::event(reject.event))?;
         if !is_current || append_event.is_none() {
             return Ok(DONE);
         }
         let key = keys::rejected_event(&reject.name, reject.event);
-        let recorded = self.tx.scan(&keys::rejected_events(&reject.name))?;
+        let recorded = self.tx.scan(keys::rejected_events(&reject.name))?;
         if recorded.len() >= MAX_REJECTED_EVENTS && !self.tx.has(&key)? {
             self.tx.delete(recorded[0].0.clone());
         }
@@ -136,10 +135,10 @@ impl Apply<'_> {
             response: truncated(&reject.response),
             at_ms: reject.at_ms,
         };
-        self.tx.put_message(key, &record);
+        self.tx.put(key, &record);
         webhook.next = reject.event + 1;
         webhook.trouble = None;
-        self.tx.put_message(keys::webhook(&reject.name), &webhook);
+        self.tx.put(keys::webhook(&reject.name), &webhook);
         Ok(DONE)
     }
 
@@ -184,7 +183,7 @@ impl Apply<'_> {
         };
         if kind == Kind::Push && self.needs_pullable_event(&append_event)? {
             self.tx
-                .put_message(keys::pending_tag(repository, tag), &append_event);
+                .put(keys::pending_tag(repository, tag), &append_event);
         }
         self.event(append_event)
     }
@@ -198,7 +197,7 @@ impl Apply<'_> {
             return Ok(false);
         }
         for (_, record) in self.tx.scan(keys::WEBHOOKS)? {
-            if awaits_pullable(&decode("webhook", &record)?, &push.repository) {
+            if awaits_pullable(&record.decode()?, &push.repository) {
                 return Ok(true);
             }
         }
@@ -210,7 +209,7 @@ impl Apply<'_> {
     pub fn resolve_pending_tags(&mut self, resolve: &pb::ResolvePendingTags) -> Decision {
         for resolved in &resolve.tags {
             let key = keys::pending_tag(&resolved.repository, &resolved.tag);
-            let push: Option<pb::EventRecord> = self.tx.message(&key)?;
+            let push = self.tx.get(&key)?;
             let Some(push) = push.filter(|push| push.digest == resolved.digest) else {
                 continue;
             };
@@ -229,7 +228,7 @@ impl Apply<'_> {
 
     /// Appends an event to the event log, unless there are no webhooks.
     pub fn event(&mut self, mut append_event: pb::EventRecord) -> io::Result<()> {
-        if self.tx.first(keys::WEBHOOKS, keys::WEBHOOKS, 1)?.is_empty() {
+        if self.tx.first(keys::WEBHOOKS, &[], 1)?.is_empty() {
             return Ok(());
         }
         if let Ok(digest) = append_event.digest.parse::<Digest>() {
@@ -237,23 +236,23 @@ impl Apply<'_> {
             (append_event.media_type, append_event.size) = (manifest.media_type, manifest.size);
         }
         let mut range = self.event_range()?;
-        self.tx.put_message(keys::event(range.next), &append_event);
+        self.tx.put(keys::event(range.next), &append_event);
         range.next += 1;
         if range.next - range.first > MAX_EVENTS {
             self.tx.delete(keys::event(range.first));
             range.first += 1;
         }
-        self.tx.put_message(keys::EVENT_RANGE.to_vec(), &range);
+        self.tx.put(keys::EVENT_RANGE, &range);
         Ok(())
     }
 
     /// Emits a `whole` event, once per push and region, when the region has the complete image.
     pub fn announce_replicated(&mut self, announce: &pb::AnnounceWhole) -> Decision {
         let key = keys::event(announce.event);
-        let Some(pushed) = self.tx.get(&key)? else {
+        let Some(mut pushed) = self.tx.get(&key)? else {
             return Ok(DONE);
         };
-        let mut pushed: pb::EventRecord = decode("event", &pushed)?;
+
         if pushed.kind != Kind::Push.as_str() {
             return Err(refusal::not_a_push_event().into());
         }
@@ -270,7 +269,7 @@ impl Apply<'_> {
             })?;
         }
         if self.tx.has(&key)? {
-            self.tx.put_message(key, &pushed);
+            self.tx.put(key, &pushed);
         }
         Ok(DONE)
     }
@@ -287,7 +286,7 @@ impl Apply<'_> {
         }
         if range.first < before {
             range.first = before;
-            self.tx.put_message(keys::EVENT_RANGE.to_vec(), &range);
+            self.tx.put(keys::EVENT_RANGE, &range);
         }
         Ok(DONE)
     }

@@ -11,16 +11,16 @@ use crate::model::policy::{Regions, ReplicaTarget};
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, RegionName};
 use crate::model::wire::Wire;
+use crate::state::json_records::RegionSettings;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::members::node_info::NodeInfo;
-use crate::state::machine::members::region_settings::RegionSettings;
 use crate::state::machine::placement::placements;
 use crate::state::machine::refusal;
 
 impl Apply<'_> {
     pub(super) fn awaited_settings(&self) -> io::Result<BTreeMap<String, RegionSettings>> {
-        Ok(self.tx.json(keys::AWAITED_REGIONS)?.unwrap_or_default())
+        Ok(self.tx.get(keys::AWAITED_REGIONS)?.unwrap_or_default())
     }
 
     pub(crate) fn await_region(&mut self, command: &pb::AwaitRegion) -> Decision {
@@ -31,15 +31,15 @@ impl Apply<'_> {
         let settings = RegionSettings::from_wire(*settings);
         let mut awaited = self.awaited_settings()?;
         awaited.insert(region.to_owned(), settings);
-        self.tx.put_json(keys::AWAITED_REGIONS.to_vec(), &awaited)?;
-        self.tx.put_json(keys::expected_region(region), &settings)?;
+        self.tx.put(keys::AWAITED_REGIONS, &awaited);
+        self.tx.put(keys::expected_region(region), &settings.into());
         Ok(DONE)
     }
 
     pub(super) fn stop_awaiting(&mut self, region: &str) -> io::Result<()> {
         let mut awaited = self.awaited_settings()?;
         if awaited.remove(region).is_some() {
-            self.tx.put_json(keys::AWAITED_REGIONS.to_vec(), &awaited)?;
+            self.tx.put(keys::AWAITED_REGIONS, &awaited);
         }
         Ok(())
     }

@@ -29,7 +29,7 @@ impl Apply<'_> {
             }
         }
         let key = keys::bucket(proposer.store);
-        let stored: pb::BucketRecord = self.tx.message(&key)?.unwrap_or_default();
+        let stored = self.tx.get(&key)?.unwrap_or_default();
         let mut record = command.bucket.clone().unwrap_or_default();
         // A legacy marker (generation 0) is valid only until it has been replaced.
         for old in stored.claims.iter().filter(|old| old.generation > 0) {
@@ -40,7 +40,7 @@ impl Apply<'_> {
             }
         }
         record.claims.truncate(MAX_CLAIMS);
-        self.tx.put_message(key, &record);
+        self.tx.put(key, &record);
         Ok(DONE)
     }
 }

@@ -4,7 +4,6 @@
 //! The *cluster version* is the highest command version that nodes may propose. An operator raises
 //! it after all nodes have been upgraded.
 
-use crate::db::decode::decode;
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::RegionName;
 use crate::state::keys;
@@ -39,7 +38,7 @@ impl Apply<'_> {
             full_backup_at_ms: 0,
             metadata_backup_at_ms: 0,
         };
-        self.tx.put_message(keys::CLUSTER.to_vec(), &record);
+        self.tx.put(keys::CLUSTER, &record);
         Ok(DONE)
     }
 
@@ -47,7 +46,7 @@ impl Apply<'_> {
     ///
     /// The command has the target version, so that a node that does not support it stops here.
     pub fn raise_version(&mut self, raise: &pb::RaiseVersion) -> Decision {
-        let Some(mut record) = self.tx.message::<pb::ClusterRecord>(keys::CLUSTER)? else {
+        let Some(mut record) = self.tx.get(keys::CLUSTER)? else {
             return Err(refusal::no_cluster_to_upgrade().into());
         };
         if raise.to != self.version || raise.to < version::of_cluster(&record) {
@@ -57,25 +56,26 @@ impl Apply<'_> {
         // Version 11 counts storage usage, so existing data must be counted in the background.
         if raise.to >= VERSION_WITH_USAGE && version::of_cluster(&record) < VERSION_WITH_USAGE {
             let start = pb::UsageWalkRecord::default();
-            self.tx.put_message(keys::USAGE_WALK.to_vec(), &start);
+            self.tx.put(keys::USAGE_WALK, &start);
         }
         // Version 13 records whether each item was pushed, imported or cached (its provenance), so
         // existing records must be migrated.
         if raise.to >= VERSION_WITH_PROVENANCE && !self.supports(VERSION_WITH_PROVENANCE)? {
-            self.tx.put(keys::PROVENANCE_MIGRATION.to_vec(), keys::TAGS);
+            self.tx
+                .put(keys::PROVENANCE_MIGRATION, &keys::TAGS.prefix().into());
         }
         if raise.to >= version::VERSION_WITH_REDACTION
             && !self.supports(version::VERSION_WITH_REDACTION)?
         {
-            self.tx.put(keys::UNREDACTED.to_vec(), Vec::new());
+            self.tx.mark(keys::UNREDACTED);
         }
         if raise.to >= version::VERSION_WITH_ISSUER_INDEX {
             for (key, value) in self.tx.scan(keys::ACCOUNTS)? {
-                if let Some(trust) = decode::<pb::AccountRecord>("account", &value)?.ci {
-                    self.tx.put(
-                        keys::ci_identity(&trust.issuer, &String::from_utf8_lossy(&key[1..])),
-                        Vec::new(),
-                    );
+                if let Some(trust) = value.decode()?.ci {
+                    self.tx.mark(keys::ci_identity(
+                        &trust.issuer,
+                        &String::from_utf8_lossy(&key[1..]),
+                    ));
                 }
             }
         }
@@ -85,31 +85,31 @@ impl Apply<'_> {
             self.require_upstream_logins()?;
         }
         record.version = raise.to;
-        self.tx.put_message(keys::CLUSTER.to_vec(), &record);
+        self.tx.put(keys::CLUSTER, &record);
         Ok(DONE)
     }
 
     /// Replaces the recorded time even with an earlier one, so that a wrong clock has no lasting
     /// effect.
     pub fn record_backup(&mut self, backup: &pb::RecordBackup) -> Decision {
-        let Some(mut cluster) = self.tx.message::<pb::ClusterRecord>(keys::CLUSTER)? else {
+        let Some(mut cluster) = self.tx.get(keys::CLUSTER)? else {
             return Err(refusal::no_cluster().into());
         };
         set_backup_times(&mut cluster, backup);
-        self.tx.put_message(keys::CLUSTER.to_vec(), &cluster);
+        self.tx.put(keys::CLUSTER, &cluster);
         Ok(DONE)
     }
 
     /// Sets the preferred leader region. An empty name clears the preference.
     pub fn prefer_leader(&mut self, prefer: &pb::PreferLeader) -> Decision {
-        let Some(mut cluster) = self.tx.message::<pb::ClusterRecord>(keys::CLUSTER)? else {
+        let Some(mut cluster) = self.tx.get(keys::CLUSTER)? else {
             return Err(refusal::no_cluster().into());
         };
         if !prefer.region.is_empty() {
             prefer.region.parse::<RegionName>().map_err(invalid)?;
             let mut roles = Vec::new();
             for (_, value) in self.tx.scan(keys::NODES)? {
-                let record: pb::NodeRecord = decode("node record", &value)?;
+                let record = value.decode()?;
                 let node = record.node.unwrap_or_default();
                 if node.region == prefer.region {
                     roles.push(node.role());
@@ -123,7 +123,7 @@ impl Apply<'_> {
             }
         }
         cluster.preferred_region.clone_from(&prefer.region);
-        self.tx.put_message(keys::CLUSTER.to_vec(), &cluster);
+        self.tx.put(keys::CLUSTER, &cluster);
         Ok(DONE)
     }
 }

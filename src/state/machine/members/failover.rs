@@ -52,7 +52,7 @@ impl Apply<'_> {
 
     fn change_role(&mut self, id: NodeId, role: Role, store: NodeId) -> io::Result<()> {
         let key = keys::node(id);
-        let mut record: pb::NodeRecord = self.tx.message(&key)?.unwrap_or_default();
+        let mut record = self.tx.get(&key)?.unwrap_or_default();
         record.wanted_role = pb::Role::from(role).into();
         record.store = if store == id { 0 } else { store.0 };
         // The time must increase even if the log's clock has not advanced, because it invalidates
@@ -62,7 +62,7 @@ impl Apply<'_> {
         record.listed = false;
         // The node is no longer considered unreachable.
         record.gone = false;
-        self.tx.put_message(key, &record);
+        self.tx.put(key, &record);
         Ok(())
     }
 
@@ -73,7 +73,7 @@ impl Apply<'_> {
 
     /// Returns the ID under which a node's replicas are recorded, or `None` if it is a standby.
     pub(super) fn store_of(&self, id: NodeId) -> io::Result<Option<NodeId>> {
-        let record = self.tx.message::<pb::NodeRecord>(&keys::node(id))?;
+        let record = self.tx.get(keys::node(id))?;
         let Some(record) = record else {
             return Ok(Some(id));
         };

@@ -13,7 +13,7 @@ use crate::state::machine::context::{Apply, DONE, Decision};
 
 impl Apply<'_> {
     fn failure_domains(&self) -> io::Result<pb::FailureDomainsRecord> {
-        Ok(self.tx.message(keys::FAILURE_DOMAINS)?.unwrap_or_default())
+        Ok(self.tx.get(keys::FAILURE_DOMAINS)?.unwrap_or_default())
     }
 
     pub(crate) fn shared_stores(&self) -> io::Result<SharedStores> {
@@ -34,7 +34,7 @@ impl Apply<'_> {
         domains.retain(|region, domain| {
             !domain.is_empty() && nodes.iter().any(|node| node.region.as_str() == region)
         });
-        self.tx.put_message(keys::FAILURE_DOMAINS.to_vec(), &record);
+        self.tx.put(keys::FAILURE_DOMAINS, &record);
         Ok(DONE)
     }
 }

@@ -6,14 +6,13 @@
 
 use std::io;
 
-use crate::db::decode::decode;
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::RegionName;
 use crate::model::wire::Wire;
+use crate::state::json_records::RegionSettings;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::members::node_info::REMOTE_GRACE_MS;
-use crate::state::machine::members::region_settings::RegionSettings;
 use crate::state::machine::refusal::{self, Refusal, invalid};
 
 /// The maximum number of stored join tokens, far above any realistic number of regions.
@@ -25,7 +24,7 @@ const SECRET_HASH_BYTES: usize = 32;
 impl Apply<'_> {
     /// Stores the CA unless there already is one, whose certificates must remain trusted.
     pub fn put_ca(&mut self, put: &pb::PutCa) -> Decision {
-        if self.tx.get(keys::CA)?.is_some() {
+        if self.tx.has(keys::CA)? {
             return Ok(DONE);
         }
         if put.certificate.is_empty() || put.key.is_empty() {
@@ -35,12 +34,12 @@ impl Apply<'_> {
             certificate: put.certificate.clone(),
             key: put.key.clone(),
         };
-        self.tx.put_message(keys::CA.to_vec(), &record);
+        self.tx.put(keys::CA, &record);
         Ok(pb::outcome::Result::Done(pb::Done { created: true }))
     }
 
     pub fn create_join_token(&mut self, create: &pb::CreateJoinToken) -> Decision {
-        if self.tx.get(keys::CA)?.is_none() {
+        if !self.tx.has(keys::CA)? {
             return Err(refusal::no_ca().into());
         }
         create.region.parse::<RegionName>().map_err(invalid)?;
@@ -64,7 +63,7 @@ impl Apply<'_> {
             return Err(refusal::too_many_tokens(MAX_JOIN_TOKENS).into());
         }
         let key = keys::join_token(&create.id);
-        if self.tx.get(&key)?.is_some() {
+        if self.tx.has(&key)? {
             return Err(refusal::token_exists(&create.id).into());
         }
         let record = pb::JoinTokenRecord {
@@ -75,7 +74,7 @@ impl Apply<'_> {
             actor: create.actor.clone(),
             ..pb::JoinTokenRecord::default()
         };
-        self.tx.put_message(key, &record);
+        self.tx.put(key, &record);
         Ok(DONE)
     }
 
@@ -84,17 +83,17 @@ impl Apply<'_> {
     pub fn use_join_token(&mut self, request: &pb::UseJoinToken) -> Decision {
         self.prune_expired_join_tokens(request.now_ms)?;
         let key = keys::join_token(&request.id);
-        let record: Option<pb::JoinTokenRecord> = self.tx.message(&key)?;
+        let record = self.tx.get(&key)?;
         let mut record = validate_join_token(record, request)?;
         record.key_hash = request.key_hash.clone();
         record.node = request.node;
-        self.tx.put_message(key, &record);
+        self.tx.put(key, &record);
         Ok(DONE)
     }
 
     pub fn revoke_join_token(&mut self, revoke: &pb::RevokeJoinToken) -> Decision {
         let key = keys::join_token(&revoke.id);
-        if self.tx.get(&key)?.is_none() {
+        if !self.tx.has(&key)? {
             return Err(refusal::no_token_to_revoke(&revoke.id).into());
         }
         self.tx.delete(key);
@@ -108,7 +107,7 @@ impl Apply<'_> {
         }
         let key = keys::blocked_region(&block.region);
         if block.blocked {
-            self.tx.put(key, Vec::new());
+            self.tx.mark(key);
         } else {
             self.tx.delete(key);
         }
@@ -119,7 +118,7 @@ impl Apply<'_> {
         let region = &expect.region;
         let key = keys::expected_region(region);
         match expect.settings.map(RegionSettings::from_wire) {
-            Some(settings) => self.tx.put_json(key, &settings)?,
+            Some(settings) => self.tx.put(key, &settings.into()),
             None => {
                 self.tx.delete(key);
                 self.stop_awaiting(region)?;
@@ -129,7 +128,8 @@ impl Apply<'_> {
     }
 
     pub(crate) fn expected_region(&self, region: &str) -> io::Result<Option<RegionSettings>> {
-        self.tx.json(&keys::expected_region(region))
+        let expected = self.tx.get(keys::expected_region(region))?;
+        Ok(expected.map(|expected| expected.settings))
     }
 
     /// Returns the record of a node that enters the membership, and uses up its expected settings.
@@ -153,7 +153,7 @@ impl Apply<'_> {
 
     fn prune_expired_join_tokens(&mut self, now_ms: u64) -> io::Result<()> {
         for (key, value) in self.tx.scan(keys::JOIN_TOKENS)? {
-            let record: pb::JoinTokenRecord = decode("join token", &value)?;
+            let record = value.decode()?;
             if record
                 .expires_at_ms
                 .saturating_add(EXPIRED_TOKEN_RETENTION_MS)

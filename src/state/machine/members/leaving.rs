@@ -38,7 +38,7 @@ const MAX_VOTERS: usize = 7;
 
 impl Apply<'_> {
     fn member(&self, id: u64) -> Decision<pb::NodeRecord> {
-        let record = self.tx.message(&keys::node(NodeId(id)))?;
+        let record = self.tx.get(keys::node(NodeId(id)))?;
         Ok(record.ok_or_else(|| refusal::not_a_member(NodeId(id)))?)
     }
 
@@ -59,7 +59,7 @@ impl Apply<'_> {
             record.drained_at_ms = self.log_time_ms()?;
         }
         record.grace_ms = drain.grace_ms;
-        self.tx.put_message(keys::node(NodeId(drain.node)), &record);
+        self.tx.put(keys::node(NodeId(drain.node)), &record);
         Ok(DONE)
     }
 
@@ -92,15 +92,14 @@ impl Apply<'_> {
         record.draining = false;
         record.drained_at_ms = 0;
         record.grace_ms = 0;
-        self.tx
-            .put_message(keys::node(NodeId(cancel_drain.node)), &record);
+        self.tx.put(keys::node(NodeId(cancel_drain.node)), &record);
         Ok(DONE)
     }
 
     /// Starts the removal of a node. Succeeds without effect if it has already started or finished.
     pub fn remove(&mut self, remove: &pb::Remove) -> Decision {
         let id = NodeId(remove.node);
-        if self.tx.has(&keys::removed(id))? {
+        if self.tx.has(keys::removed(id))? {
             return Ok(DONE);
         }
         let mut record = self.member(remove.node)?;
@@ -113,8 +112,7 @@ impl Apply<'_> {
         if node.target_role() != Role::Standby
             && self.supports(version::VERSION_WITH_BLOCKED_REGIONS)?
         {
-            self.tx
-                .put(keys::blocked_region(node.region.as_str()), Vec::new());
+            self.tx.mark(keys::blocked_region(node.region.as_str()));
         }
         if node.target_role() != Role::Standby
             && self.supports(version::VERSION_WITH_SAFE_DEFAULTS)?
@@ -122,7 +120,7 @@ impl Apply<'_> {
             self.tx.delete(keys::left_behind(node.region.as_str()));
         }
         record.removing = self.index;
-        self.tx.put_message(keys::node(id), &record);
+        self.tx.put(keys::node(id), &record);
         Ok(DONE)
     }
 
@@ -250,7 +248,7 @@ impl Apply<'_> {
         }
         if !has_holder_records {
             record.forgotten = true;
-            self.tx.put_message(keys::node(id), &record);
+            self.tx.put(keys::node(id), &record);
         }
         Ok(DONE)
     }
@@ -292,7 +290,7 @@ impl Apply<'_> {
             return Err(refusal::too_many_voters(MAX_VOTERS).into());
         }
         record.wanted_role = pb::Role::from(requested).into();
-        self.tx.put_message(keys::node(NodeId(set.node)), &record);
+        self.tx.put(keys::node(NodeId(set.node)), &record);
         Ok(DONE)
     }
 }

@@ -13,15 +13,15 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
-use crate::db::decode::{decode, invalid};
+use crate::db::decode::invalid;
 use crate::db::kv::batch::Batch;
 use crate::model::lineage::{Origin, RestoreRecord};
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, RegionName, Role};
+use crate::state::json_records::{ExpectedRegion, RegionSettings};
 use crate::state::keys;
 use crate::state::machine::context::Apply;
 use crate::state::machine::members::cluster::set_backup_times;
-use crate::state::machine::members::region_settings::{ExpectedRegion, RegionSettings};
 use crate::state::machine::placement::placements::data_regions;
 use crate::state::machine::transaction::Pending;
 use crate::state::machine::version::VERSION_WITH_BACKUP_RECORDS;
@@ -115,21 +115,21 @@ pub(crate) fn renumber_events(before: &Pending, first: u64) -> io::Result<Option
         return Ok(None);
     }
     let renumbered = |number: u64| first + number.saturating_sub(stored.first);
-    let mut page = apply.tx.first(keys::EVENTS, keys::EVENTS, BATCH_SIZE)?;
+    let mut page = apply.tx.first(keys::EVENTS, &[], BATCH_SIZE)?;
     page.retain(|(key, _)| *key < keys::event(first));
     if page.is_empty() {
         for (key, record) in apply.tx.scan(keys::WEBHOOKS)? {
-            let mut webhook: pb::WebhookRecord = decode("webhook", &record)?;
+            let mut webhook = record.decode()?;
             webhook.next = renumbered(webhook.next);
-            apply.tx.put_message(key, &webhook);
+            apply.tx.put(key, &webhook);
         }
         let next = renumbered(stored.next);
         let range = pb::EventsRecord { first, next };
-        apply.tx.put_message(keys::EVENT_RANGE.to_vec(), &range);
+        apply.tx.put(keys::EVENT_RANGE, &range);
     }
     for (key, event) in page {
         let number = keys::take_event(&key).ok_or_else(|| invalid("invalid event key"))?;
-        apply.tx.put(keys::event(renumbered(number)), event);
+        apply.tx.put_stored(keys::event(renumbered(number)), event);
         apply.tx.delete(key);
     }
     apply.tx.finish().map(Some)
@@ -145,13 +145,13 @@ pub(crate) fn is_webhook_paused(webhook: &pb::WebhookRecord) -> bool {
 pub(crate) fn pause_webhooks(before: &Pending, is_restore: bool) -> io::Result<Batch> {
     let mut apply = Apply::new(before, 0);
     for (key, record) in apply.tx.scan(keys::WEBHOOKS)? {
-        let mut webhook: pb::WebhookRecord = decode("webhook", &record)?;
+        let mut webhook = record.decode()?;
         webhook.replay = PAUSED_REPLAY;
         webhook.trouble = None;
         if is_restore {
             webhook.next = apply.event_range()?.next;
         }
-        apply.tx.put_message(key, &webhook);
+        apply.tx.put(key, &webhook);
     }
     apply.tx.finish()
 }
@@ -168,7 +168,7 @@ pub(crate) fn record_restore(before: &Pending, lineage: &str, at_ms: u64) -> io:
         at_ms,
         members: members.collect(),
     };
-    apply.tx.put_json(keys::RESTORE.to_vec(), &record)?;
+    apply.tx.put(keys::RESTORE, &record);
     apply.tx.finish()
 }
 
@@ -180,10 +180,10 @@ pub(crate) fn record_restored_backup(
 ) -> io::Result<Batch> {
     let mut apply = Apply::new(before, 0);
     if apply.supports(VERSION_WITH_BACKUP_RECORDS)?
-        && let Some(mut cluster) = apply.tx.message::<pb::ClusterRecord>(keys::CLUSTER)?
+        && let Some(mut cluster) = apply.tx.get(keys::CLUSTER)?
     {
         set_backup_times(&mut cluster, backup);
-        apply.tx.put_message(keys::CLUSTER.to_vec(), &cluster);
+        apply.tx.put(keys::CLUSTER, &cluster);
     }
     apply.tx.finish()
 }
@@ -210,7 +210,7 @@ pub(crate) fn remember_regions(
             regions.insert(region.to_owned(), RegionSettings::of(node, &nodes));
         }
         if node.removing == 0 && region != founder_region.as_str() {
-            apply.tx.put(keys::left_behind(region), Vec::new());
+            apply.tx.mark(keys::left_behind(region));
         }
     }
     // A cluster with one data region needs no second one, even if it is restored under another name.
@@ -222,20 +222,18 @@ pub(crate) fn remember_regions(
         let is_survivor = survivors.contains(&region);
         let record = ExpectedRegion {
             settings,
-            is_survivor,
+            is_survivor: Some(is_survivor),
         };
-        apply.tx.put_json(keys::expected_region(&region), &record)?;
+        apply.tx.put(keys::expected_region(&region), &record);
         let counts = counted.iter().any(|it| it.as_str() == region);
         if region != founder_region.as_str() && (is_survivor || counts) {
             awaited.insert(region, settings);
         }
     }
     if awaited.is_empty() {
-        apply.tx.delete(keys::AWAITED_REGIONS.to_vec());
+        apply.tx.delete(keys::AWAITED_REGIONS);
     } else {
-        apply
-            .tx
-            .put_json(keys::AWAITED_REGIONS.to_vec(), &awaited)?;
+        apply.tx.put(keys::AWAITED_REGIONS, &awaited);
     }
     apply.tx.finish()
 }
@@ -244,12 +242,12 @@ pub(crate) fn remember_regions(
 /// nodes have been deleted.
 pub fn begin(before: &Pending, new_lineage: &NewLineage) -> io::Result<Batch> {
     let mut apply = Apply::new(before, new_lineage.log_id.index);
-    let cluster = apply.tx.message::<pb::ClusterRecord>(keys::CLUSTER)?;
+    let cluster = apply.tx.get(keys::CLUSTER)?;
     let mut cluster = cluster.ok_or_else(|| invalid("the metadata contains no cluster record"))?;
     cluster.lineage.clone_from(&new_lineage.lineage);
     cluster.maintenance = None;
     cluster.collection_pause = Some(new_lineage.pause.clone());
-    apply.tx.put_message(keys::CLUSTER.to_vec(), &cluster);
+    apply.tx.put(keys::CLUSTER, &cluster);
     apply.reset_pull_coverage();
     apply.pause_replication_rules()?;
     // The block of a name that was removed and added again has no effect only while it is a member.
@@ -269,7 +267,7 @@ pub fn begin(before: &Pending, new_lineage: &NewLineage) -> io::Result<Batch> {
         nodes: BTreeMap::from([(node.0, new_lineage.member.clone())]),
     };
     apply.membership(&membership)?;
-    let previous: pb::NodeRecord = apply.tx.message(&keys::node(node))?.unwrap_or_default();
+    let previous = apply.tx.get(keys::node(node))?.unwrap_or_default();
     // Pending role changes, drains and acknowledged indexes belong to the old lineage.
     let record = pb::NodeRecord {
         node: Some(new_lineage.member.clone()),
@@ -280,16 +278,16 @@ pub fn begin(before: &Pending, new_lineage: &NewLineage) -> io::Result<Batch> {
         took_over_ms: previous.took_over_ms,
         ..pb::NodeRecord::default()
     };
-    apply.tx.put_message(keys::node(node), &record);
+    apply.tx.put(keys::node(node), &record);
     // The approval of a replacement remains, but not as a token.
     for (key, value) in apply.tx.scan(keys::JOIN_TOKENS)? {
-        let mut token: pb::JoinTokenRecord = decode("join token", &value)?;
+        let mut token = value.decode()?;
         if token.key_hash.is_empty()
             && token.role() != pb::Role::Standby
-            && apply.tx.has(&keys::blocked_region(&token.region))?
+            && apply.tx.has(keys::blocked_region(&token.region))?
         {
             token.secret_hash = vec![0; token.secret_hash.len()].into();
-            apply.tx.put_message(key, &token);
+            apply.tx.put(key, &token);
         } else {
             apply.tx.delete(key);
         }
@@ -301,15 +299,16 @@ pub fn begin(before: &Pending, new_lineage: &NewLineage) -> io::Result<Batch> {
             membership: Some(membership),
         }),
     };
-    apply.tx.put_message(keys::APPLIED.to_vec(), &applied);
+    apply.tx.put(keys::APPLIED, &applied);
     apply.tx.finish()
 }
 
 impl Apply<'_> {
     /// Makes the leader try each command of this kind before it appends it.
     pub(crate) fn suspect_command(&mut self, kind: &str) -> io::Result<()> {
-        let mut kinds: BTreeSet<String> = self.tx.json(keys::SUSPECT_COMMANDS)?.unwrap_or_default();
+        let mut kinds: BTreeSet<String> = self.tx.get(keys::SUSPECT_COMMANDS)?.unwrap_or_default();
         kinds.insert(kind.to_owned());
-        self.tx.put_json(keys::SUSPECT_COMMANDS.to_vec(), &kinds)
+        self.tx.put(keys::SUSPECT_COMMANDS, &kinds);
+        Ok(())
     }
 }

@@ -35,7 +35,7 @@ fn obstacle<'a>(nodes: &'a [NodeInfo], region: &str, version: u32) -> Option<&'a
 impl Apply<'_> {
     /// Starts maintenance, or extends it if the ID matches the current one.
     pub fn start_maintenance(&mut self, start: &pb::StartMaintenance) -> Decision {
-        let Some(mut cluster) = self.tx.message::<pb::ClusterRecord>(keys::CLUSTER)? else {
+        let Some(mut cluster) = self.tx.get(keys::CLUSTER)? else {
             return Err(refusal::no_cluster_to_maintain().into());
         };
         let (now_ms, version) = (self.log_time_ms()?, version::of_cluster(&cluster));
@@ -68,13 +68,13 @@ impl Apply<'_> {
             // Whether the region should give up leadership, or also its clients.
             aside: start.aside,
         });
-        self.tx.put_message(keys::CLUSTER.to_vec(), &cluster);
+        self.tx.put(keys::CLUSTER, &cluster);
         Ok(DONE)
     }
 
     /// Ends maintenance and stores the drill report, if any. Succeeds if it has already ended.
     pub fn end_maintenance(&mut self, end: &pb::EndMaintenance) -> Decision {
-        let Some(mut cluster) = self.tx.message::<pb::ClusterRecord>(keys::CLUSTER)? else {
+        let Some(mut cluster) = self.tx.get(keys::CLUSTER)? else {
             return Err(refusal::no_cluster_to_maintain().into());
         };
         if end.report.len() > MAX_REPORT_BYTES {
@@ -82,7 +82,7 @@ impl Apply<'_> {
         }
         cluster.maintenance = cluster.maintenance.filter(|record| record.id != end.id);
         cluster.drill_passed_at_ms = cluster.drill_passed_at_ms.max(end.passed_at_ms);
-        self.tx.put_message(keys::CLUSTER.to_vec(), &cluster);
+        self.tx.put(keys::CLUSTER, &cluster);
         if !end.report.is_empty() {
             let reports = self.tx.scan(keys::DRILLS)?;
             let excess = (reports.len() + 1).saturating_sub(MAX_DRILL_REPORTS);
@@ -91,7 +91,7 @@ impl Apply<'_> {
             }
             let report = end.report.clone();
             self.tx
-                .put_message(keys::drill(self.index), &pb::DrillRecord { report });
+                .put(keys::drill(self.index), &pb::DrillRecord { report });
         }
         Ok(DONE)
     }

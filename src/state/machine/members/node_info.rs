@@ -5,7 +5,7 @@
 
 use std::io;
 
-use crate::db::decode::{decode, invalid};
+use crate::db::decode::invalid;
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, RegionName, Role};
 
@@ -104,11 +104,6 @@ impl NodeInfo {
             },
             took_over_ms: record.took_over_ms,
         })
-    }
-
-    /// Decodes a stored node record.
-    pub fn read(id: NodeId, record: &[u8]) -> io::Result<NodeInfo> {
-        NodeInfo::of(id, decode("node record", record)?)
     }
 
     /// Returns the role that the node has once any pending role change completes.

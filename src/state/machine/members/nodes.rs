@@ -9,7 +9,6 @@
 
 use std::io;
 
-use crate::db::decode::decode;
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::NodeId;
 use crate::state::keys;
@@ -26,7 +25,7 @@ impl Apply<'_> {
     pub fn membership(&mut self, membership: &pb::Membership) -> io::Result<()> {
         for (id, node) in &membership.nodes {
             let key = keys::node(NodeId(*id));
-            let mut record: pb::NodeRecord = match self.tx.message(&key)? {
+            let mut record: pb::NodeRecord = match self.tx.get(&key)? {
                 Some(record) => record,
                 None => self.new_node_record(node)?,
             };
@@ -34,7 +33,7 @@ impl Apply<'_> {
             if record.wanted_role == node.role {
                 record.wanted_role = pb::Role::Unspecified.into();
             }
-            self.tx.put_message(key, &record);
+            self.tx.put(key, &record);
         }
         for (key, _) in self.tx.scan(keys::NODES)? {
             let Some((node, _)) = keys::take_node(&key[1..]) else {
@@ -49,27 +48,26 @@ impl Apply<'_> {
 
     fn purge_node(&mut self, node: NodeId) -> io::Result<()> {
         if let Some(store) = self.store_of(node)? {
-            for (key, _) in self.tx.scan(&keys::held_by(store))? {
+            for (key, _) in self.tx.scan(keys::held_by(store))? {
                 if let Some((digest, _)) = keys::take_digest(&key[9..]) {
                     self.drop_holder(&digest, store)?;
                 }
             }
         }
-        for (key, _) in self.tx.scan(&keys::outcomes(node))? {
+        for (key, _) in self.tx.scan(keys::outcomes(node))? {
             self.tx.delete(key);
         }
         self.reset_pull_coverage();
         self.tx.delete(keys::requests(node));
         self.tx.delete(keys::node(node));
-        self.tx
-            .put(keys::removed(node), self.index.to_be_bytes().to_vec());
+        self.tx.put(keys::removed(node), &self.index);
         Ok(())
     }
 
     /// Advances log time by the time elapsed on the leader's clock since its previous tick, and
     /// records the log index that each node has acknowledged.
     pub fn tick(&mut self, tick: &pb::Tick) -> io::Result<()> {
-        let mut time: pb::TimeRecord = self.tx.message(keys::TIME)?.unwrap_or_default();
+        let mut time = self.tx.get(keys::TIME)?.unwrap_or_default();
         let elapsed_ms = match tick.term.cmp(&time.term) {
             std::cmp::Ordering::Less => return Ok(()),
             std::cmp::Ordering::Equal => tick.elapsed_ms.saturating_sub(time.elapsed_ms),
@@ -82,13 +80,13 @@ impl Apply<'_> {
             tick.elapsed_ms
         };
         time.term = tick.term;
-        self.tx.put_message(keys::TIME.to_vec(), &time);
+        self.tx.put(keys::TIME, &time);
         for ack in &tick.acknowledged {
             let key = keys::node(NodeId(ack.node));
-            let stored = self.tx.message::<pb::NodeRecord>(&key)?;
+            let stored = self.tx.get(&key)?;
             if let Some(mut record) = stored.filter(|record| record.acknowledged < ack.index) {
                 record.acknowledged = ack.index;
-                self.tx.put_message(key, &record);
+                self.tx.put(key, &record);
             }
         }
         Ok(())
@@ -98,7 +96,7 @@ impl Apply<'_> {
     /// not count until it completes an inventory. Refuses a node that lost acknowledged entries.
     pub fn boot(&mut self, command: &pb::Command, boot: &pb::Boot) -> Decision {
         let id = command.request.unwrap_or_default();
-        let stored: Option<pb::NodeRecord> = self.tx.message(&keys::node(self.proposer))?;
+        let stored = self.tx.get(keys::node(self.proposer))?;
         let acknowledged = stored.as_ref().map_or(0, |record| record.acknowledged);
         if boot.last_log < acknowledged {
             return Err(refusal::log_lost(boot.last_log, acknowledged).into());
@@ -126,9 +124,9 @@ impl Apply<'_> {
 
     fn update_proposer(&mut self, change: impl FnOnce(&mut pb::NodeRecord)) -> Decision {
         let key = keys::node(self.proposer);
-        let mut record: pb::NodeRecord = self.tx.message(&key)?.unwrap_or_default();
+        let mut record = self.tx.get(&key)?.unwrap_or_default();
         change(&mut record);
-        self.tx.put_message(key, &record);
+        self.tx.put(key, &record);
         Ok(DONE)
     }
 
@@ -145,14 +143,14 @@ impl Apply<'_> {
         }
         let mut region_exists = false;
         for (key, value) in self.tx.scan(keys::NODES)? {
-            let mut record: pb::NodeRecord = decode("node record", &value)?;
+            let mut record = value.decode()?;
             if record
                 .node
                 .as_ref()
                 .is_some_and(|node| node.region == put.region)
             {
                 record.place = put.place;
-                self.tx.put_message(key.to_vec(), &record);
+                self.tx.put(key, &record);
                 region_exists = true;
             }
         }
@@ -166,11 +164,11 @@ impl Apply<'_> {
     /// Marks a node as unreachable, or as reachable again.
     pub fn set_gone(&mut self, node: NodeId, gone: bool) -> Decision {
         let key = keys::node(node);
-        let Some(mut record) = self.tx.message::<pb::NodeRecord>(&key)? else {
+        let Some(mut record) = self.tx.get(&key)? else {
             return Err(refusal::unknown_node(node).into());
         };
         record.gone = gone;
-        self.tx.put_message(key, &record);
+        self.tx.put(key, &record);
         Ok(DONE)
     }
 }

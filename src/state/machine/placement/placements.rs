@@ -10,15 +10,13 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use bytes::Bytes;
-
-use crate::db::decode::{decode, invalid};
+use crate::db::decode::invalid;
 use crate::model::policy::{
     CopyRules, Effective, Regions, ReplicaRequirements, ReplicaTarget, SharedStores,
 };
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, RegionName};
-use crate::state::keys;
+use crate::state::keys::{self, Proto, Stored};
 use crate::state::machine::members::node_info::{NodeInfo, store_owner};
 use crate::state::machine::version::{VERSION_WITH_DRAINS, VERSION_WITH_SAFE_DRAINS};
 
@@ -51,9 +49,12 @@ pub struct UnderReplicated {
 }
 
 /// Decodes placement records, and resolves their store IDs to the nodes that now serve them.
-pub fn read<K: AsRef<[u8]>>(rows: &[(K, Bytes)], nodes: &[NodeInfo]) -> io::Result<Vec<Placement>> {
-    let decode_row = |(key, value): &(K, Bytes)| {
-        let record: pb::PlacementRecord = decode("placement record", value)?;
+pub fn read<K: AsRef<[u8]>>(
+    rows: &[(K, Stored<Proto<pb::PlacementRecord>>)],
+    nodes: &[NodeInfo],
+) -> io::Result<Vec<Placement>> {
+    let decode_row = |(key, value): &(K, Stored<Proto<pb::PlacementRecord>>)| {
+        let record = value.decode()?;
         let (holders, wanted) =
             keys::take_placement(key.as_ref()).ok_or_else(|| invalid("invalid placement key"))?;
         let owners = holders.into_iter().map(|store| store_owner(store, nodes));

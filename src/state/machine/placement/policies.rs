@@ -176,7 +176,7 @@ impl Apply<'_> {
     ) -> io::Result<Vec<AckRequirement>> {
         let mut prefixes = vec![prefix.to_string()];
         for (key, _) in self.tx.scan(keys::POLICIES)? {
-            let other = String::from_utf8_lossy(&key[keys::POLICIES.len()..]).into_owned();
+            let other = String::from_utf8_lossy(&key[1..]).into_owned();
             let is_under = match prefix {
                 Prefix::All => true,
                 Prefix::Under(name) => other
@@ -214,21 +214,20 @@ impl Apply<'_> {
             && (&before.copies, &before.regions) != (&settings.copies, &settings.regions)
         {
             let start = pb::CopiesWalkRecord::default();
-            self.tx
-                .put_message(keys::copies_walk(name.as_str()), &start);
+            self.tx.put(keys::copies_walk(name.as_str()), &start);
         }
         if before.keep != settings.keep && self.supports(VERSION_WITH_RULE_CONFIRMATIONS)? {
             let marker = keys::unconfirmed_rule(prefix.as_str());
             match settings.keep {
-                Some(_) => self.tx.put(marker, Vec::new()),
+                Some(_) => self.tx.mark(marker),
                 None => self.tx.delete(marker),
             }
         }
         let key = keys::policy(prefix.as_str());
-        if settings.is_empty() && !self.tx.has(&keys::anonymous_networks(prefix.as_str()))? {
+        if settings.is_empty() && !self.tx.has(keys::anonymous_networks(prefix.as_str()))? {
             self.tx.delete(key);
         } else {
-            self.tx.put_message(key, &pb::PolicyRecord::from(settings));
+            self.tx.put(key, &pb::PolicyRecord::from(settings));
         }
         Ok(())
     }
@@ -237,7 +236,7 @@ impl Apply<'_> {
     /// is bounded, so that it cannot stall the log.
     pub fn count_copies(&mut self, count: &pb::CountCopies) -> Decision {
         let cursor_key = keys::copies_walk(&count.prefix);
-        let Some(record) = self.tx.message::<pb::CopiesWalkRecord>(&cursor_key)? else {
+        let Some(record) = self.tx.get(&cursor_key)? else {
             return Ok(DONE);
         };
         let mut after = record.after.to_vec();
@@ -261,11 +260,10 @@ impl Apply<'_> {
                             .change_demand(&RepositoryManifest { repository, digest }, &demand)?;
                     }
                     manifests += 1;
-                    after = key;
+                    after = key.into();
                     if manifests >= RECOUNT_BATCH_SIZE || changed >= RECOUNT_BATCH_SIZE {
                         let after = after.into();
-                        self.tx
-                            .put_message(cursor_key, &pb::CopiesWalkRecord { after });
+                        self.tx.put(cursor_key, &pb::CopiesWalkRecord { after });
                         return Ok(DONE);
                     }
                 }

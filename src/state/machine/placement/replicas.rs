@@ -183,12 +183,12 @@ impl Apply<'_> {
         change: impl FnOnce(&mut pb::PlacementRecord),
     ) -> io::Result<()> {
         let key = keys::placement(holders, requirements);
-        let mut record: pb::PlacementRecord = self.tx.message(&key)?.unwrap_or_default();
+        let mut record = self.tx.get(&key)?.unwrap_or_default();
         change(&mut record);
         if record.blobs == 0 {
             self.tx.delete(key);
         } else {
-            self.tx.put_message(key, &record);
+            self.tx.put(key, &record);
         }
         Ok(())
     }
@@ -202,10 +202,10 @@ impl Apply<'_> {
         // Most blobs of a push are held already.
         let record = pb::HolderRecord { counted };
         let held = keys::held(node, digest);
-        let flag = [u8::from(counted)];
-        if self.tx.message(&key)? != Some(record) || self.tx.get(&held)?.as_deref() != Some(&flag) {
-            self.tx.put_message(key, &record);
-            self.tx.put(held, flag.to_vec());
+
+        if self.tx.get(&key)? != Some(record) || self.tx.get(&held)? != Some(counted) {
+            self.tx.put(key, &record);
+            self.tx.put(held, &counted);
         }
         Ok(())
     }
@@ -312,7 +312,7 @@ impl Apply<'_> {
 
     /// Records the proposer's cached copies of referenced blobs.
     pub fn cached(&mut self, record_cached_copies: &pb::Cached) -> Decision {
-        let proposer: Option<pb::NodeRecord> = self.tx.message(&keys::node(self.proposer))?;
+        let proposer = self.tx.get(keys::node(self.proposer))?;
         if proposer.is_some_and(|record| record.removing > 0) {
             return Ok(DONE);
         }

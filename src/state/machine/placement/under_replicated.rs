@@ -21,7 +21,7 @@ impl Apply<'_> {
     ) {
         let key = keys::under_replicated(repo_manifest.repository, repo_manifest.digest);
         if is_under_replicated {
-            self.tx.put(key, Vec::new())
+            self.tx.mark(key)
         } else {
             self.tx.delete(key)
         }
@@ -56,11 +56,10 @@ impl Apply<'_> {
         repo_manifest: &RepositoryManifest,
     ) -> io::Result<bool> {
         let key = keys::repository_manifest(repo_manifest.repository, repo_manifest.digest);
-        let Some(record) = self.tx.message::<pb::RepositoryManifestRecord>(&key)? else {
+        let Some(record) = self.tx.get(&key)? else {
             return Ok(true);
         };
-        let manifest: Option<pb::ManifestRecord> =
-            self.tx.message(&keys::manifest(repo_manifest.digest))?;
+        let manifest = self.tx.get(keys::manifest(repo_manifest.digest))?;
         let validator = self.receipt_validator(&self.policy(&repository.into())?)?;
         for blob in links::blobs(&manifest.unwrap_or_default()) {
             let is_linked = !record.absent.contains(&blob.to_string());

@@ -26,7 +26,7 @@ pub fn check(replica: &Replica) {
     let stored = replica
         .dump()
         .into_iter()
-        .filter(|(key, _)| key.starts_with(keys::SECRETS));
+        .filter(|(key, _)| key.starts_with(keys::SECRETS.prefix()));
     assert_eq!(
         stored.count(),
         secrets.len(),

@@ -343,7 +343,7 @@ fn account_limit_is_exact_with_and_without_the_stored_count() {
             ["c", "d"].map(|name| create(&mut replica, name)),
             [true, false]
         );
-        let count = replica.tree.get(keys::ACCOUNT_COUNT).unwrap();
+        let count = replica.tree.get(keys::ACCOUNT_COUNT.prefix()).unwrap();
         assert_eq!(count.is_some(), version == 17);
     }
 }

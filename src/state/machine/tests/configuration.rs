@@ -93,7 +93,7 @@ pub fn any_body() -> impl Strategy<Value = Body> {
 /// Checks that every managed object exists.
 pub fn check(replica: &Replica) {
     for (key, _) in replica.dump() {
-        if let Some(object) = key.strip_prefix(keys::MANAGED) {
+        if let Some(object) = key.strip_prefix(keys::MANAGED.prefix()) {
             assert!(replica.tree.get(object).unwrap().is_some(), "{key:?}");
         }
     }

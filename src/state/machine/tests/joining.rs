@@ -175,6 +175,8 @@ fn deletes_long_expired_tokens() {
     };
     replica.propose_ok(Body::CreateJoinToken(later));
     assert_eq!(replica.view().join_token("t").unwrap(), None);
-    let tokens = replica.tree.prefix_page(keys::JOIN_TOKENS, None, 9);
+    let tokens = replica
+        .tree
+        .prefix_page(keys::JOIN_TOKENS.prefix(), None, 9);
     assert_eq!(tokens.unwrap().len(), 1);
 }

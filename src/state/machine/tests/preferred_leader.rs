@@ -13,7 +13,7 @@ pub fn prefer(region: &str) -> Body {
 }
 
 fn preferred(replica: &Replica) -> String {
-    let cluster = replica.tree.get(keys::CLUSTER).unwrap().unwrap();
+    let cluster = replica.tree.get(keys::CLUSTER.prefix()).unwrap().unwrap();
     let cluster: pb::ClusterRecord = decode("cluster", &cluster).unwrap();
     cluster.preferred_region
 }

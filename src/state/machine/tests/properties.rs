@@ -195,7 +195,8 @@ pub fn check_invariants(replica: &Replica) {
             let is_bin = keys::repository_of_bin(repository).is_some();
             let referenced = children(m).into_iter().filter(|_| !is_bin);
             indexes.extend(
-                referenced.map(|child| keys::index(repository, &digest(child), &digest(m))),
+                referenced
+                    .map(|child| keys::index(repository, &digest(child), &digest(m)).to_vec()),
             );
             let stored_manifest: pb::RepositoryManifestRecord = decode("record", &bytes).unwrap();
             for blob in &blobs {
@@ -228,7 +229,7 @@ pub fn check_invariants(replica: &Replica) {
         for n in 1..=4 {
             let stored = replica
                 .tree
-                .get(&keys::link(repository, &digest(n)))
+                .get(&keys::link(&digest(n), repository))
                 .unwrap();
             let count = links
                 .get(&(repository, digest(n)))

@@ -260,7 +260,7 @@ pub fn check(replica: &Replica) {
             .identity
             .filter(|linked| !linked.subject.is_empty())?;
         let key = keys::identity(&identity.issuer, &identity.subject);
-        Some((key, account.name.as_str().as_bytes().to_vec()))
+        Some((key.to_vec(), account.name.as_str().as_bytes().to_vec()))
     });
     let linked: BTreeMap<Vec<u8>, Vec<u8>> = linked.collect();
     let stored = replica.tree.prefix_page(b"I", None, usize::MAX).unwrap();

@@ -112,6 +112,7 @@ pub fn check(replica: &Replica) {
     let binned: BTreeSet<Vec<u8>> = binned
         .map(|entry| {
             keys::repository_manifest(&keys::bin_of(entry.repository.as_str()), &entry.digest)
+                .to_vec()
         })
         .collect();
     let stored = replica.dump().into_iter().map(|(key, _)| key.to_vec());

@@ -206,12 +206,12 @@ fn residency_applies_to_blobs_without_link_counts() {
     let mut replica = Replica::with_version(0);
     replica.propose(1, push_with_receipts("eu/x", 100, &[1, 2]));
     replica.propose(1, push_with_receipts("eu/y", 101, &[1, 2]));
-    let cluster = replica.tree.get(keys::CLUSTER).unwrap().unwrap();
+    let cluster = replica.tree.get(keys::CLUSTER.prefix()).unwrap().unwrap();
     let mut cluster: pb::ClusterRecord = decode("state record", &cluster).unwrap();
     cluster.version = 5;
     let mut batch = Batch::default();
     batch.put(
-        keys::CLUSTER.to_vec(),
+        keys::CLUSTER.prefix(),
         prost::Message::encode_to_vec(&cluster),
     );
     replica.tree.apply(batch).unwrap();

@@ -34,7 +34,7 @@ proptest! {
         let survivor = Survivor { member: pb::Node::default(), cluster: None };
         let lost = rebuild(&found, &replica.tree, &survivor).unwrap();
         assert_eq!(lost, BTreeSet::new());
-        for (key, value) in found.prefix_page(keys::TAGS, None, usize::MAX).unwrap() {
+        for (key, value) in found.prefix_page(keys::TAGS.prefix(), None, usize::MAX).unwrap() {
             assert_eq!(replica.tree.get(&key).unwrap(), Some(value));
         }
         check_invariants(&replica);
@@ -43,7 +43,7 @@ proptest! {
 
 #[test]
 fn a_block_survives_the_loss_of_either_kind_of_record() {
-    for lost in [keys::BLOCKS, keys::BLOCKED_PARTS] {
+    for lost in [keys::BLOCKS.prefix(), keys::BLOCKED_PARTS.prefix()] {
         let (mut replica, found) = (Replica::new(), Kv::memory().tree("found").unwrap());
         let block = serde_json::json!({"reason": "bad", "by": "ann", "at_ms": 1, "parts": []});
         replica.propose_ok(put(index("a", 100, &[], &[101])));

@@ -342,14 +342,14 @@ pub fn any_body() -> impl Strategy<Value = Body> {
 
 /// Asserts that scan results exist only for stored manifests, and that summaries match them.
 pub fn check(replica: &Replica) {
-    let prefix = &keys::scan_results(&digest(0))[..1];
+    let prefix = keys::SCAN_RESULTS.prefix();
     let records = replica.tree.prefix_page(prefix, None, usize::MAX).unwrap();
     for (key, _) in records {
         let (image, _) = keys::take_digest(&key[prefix.len()..]).unwrap();
         let manifest = replica.tree.get(&keys::manifest(&image)).unwrap();
         assert!(manifest.is_some(), "{image}");
     }
-    let prefix = keys::SCAN_SUMMARIES;
+    let prefix = keys::SCAN_SUMMARIES.prefix();
     for (key, summary) in replica.tree.prefix_page(prefix, None, usize::MAX).unwrap() {
         let (image, _) = keys::take_digest(&key[prefix.len()..]).unwrap();
         let stored = replica.tree.get(&keys::scan_results(&image)).unwrap();

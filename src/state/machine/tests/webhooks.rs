@@ -352,10 +352,16 @@ pub fn check(replica: &Replica) {
     let range = view.event_range().unwrap();
     let stored = replica
         .tree
-        .prefix_page(keys::EVENTS, None, usize::MAX)
+        .prefix_page(keys::EVENTS.prefix(), None, usize::MAX)
         .unwrap();
     let stored: Vec<_> = stored.into_iter().map(|(key, _)| key.to_vec()).collect();
-    assert_eq!(stored, range.clone().map(keys::event).collect::<Vec<_>>());
+    assert_eq!(
+        stored,
+        range
+            .clone()
+            .map(|number| keys::event(number).to_vec())
+            .collect::<Vec<_>>()
+    );
     for push in view.pending_tags(None, usize::MAX).unwrap() {
         let tagged = view.tag(
             &push.repository.parse().unwrap(),

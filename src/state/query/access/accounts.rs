@@ -179,7 +179,7 @@ impl Granted {
 
 impl View {
     pub fn account(&self, name: &AccountName) -> io::Result<Option<Account>> {
-        let record = self.message(&keys::account(name.as_str()))?;
+        let record = self.get(keys::account(name.as_str()))?;
         Ok(record.map(|record| Account {
             name: name.clone(),
             record,
@@ -188,11 +188,10 @@ impl View {
 
     /// Returns the account whose secret has this SHA-256.
     pub(crate) fn account_of_secret(&self, hash: &[u8]) -> io::Result<Option<Account>> {
-        let Some(name) = self.tree.get(&keys::secret(hash))? else {
+        let Some(name) = self.stored(keys::secret(hash))? else {
             return Ok(None);
         };
-        let name = std::str::from_utf8(&name).map_err(invalid)?;
-        self.account(&name.parse().map_err(invalid)?)
+        self.account(&name.as_str()?.parse().map_err(invalid)?)
     }
 
     /// Returns all accounts, in byte order of their names.
@@ -201,17 +200,17 @@ impl View {
             let name = name.parse().map_err(invalid)?;
             Ok(Account { name, record })
         };
-        let stored = self.records(keys::ACCOUNTS, "account")?;
+        let stored = self.records(keys::ACCOUNTS)?;
         stored.into_iter().map(account).collect()
     }
 
     pub fn has_accounts(&self) -> io::Result<bool> {
-        self.tree.has_prefix(keys::ACCOUNTS)
+        self.has_any(keys::ACCOUNTS)
     }
 
     /// Returns the last reported use of an account, in milliseconds since the Unix epoch.
     pub fn used_at_ms(&self, name: &AccountName) -> io::Result<Option<u64>> {
-        let record: Option<pb::UsedRecord> = self.message(&keys::used(name.as_str()))?;
+        let record = self.get(keys::used(name.as_str()))?;
         Ok(record.map(|record| record.at_ms))
     }
 
@@ -220,13 +219,13 @@ impl View {
             let name = name.parse().map_err(invalid)?;
             Ok(Group { name, record })
         };
-        let stored = self.records(keys::GROUPS, "group")?;
+        let stored = self.records(keys::GROUPS)?;
         stored.into_iter().map(group).collect()
     }
 
     /// Returns all keys that verify tokens. The one that is not retired also signs new tokens.
     pub fn signing_keys(&self) -> io::Result<Vec<SigningKey>> {
-        let stored = self.records(keys::SIGNING_KEYS, "signing key")?;
+        let stored = self.records(keys::SIGNING_KEYS)?;
         let key = |(kid, record): (String, _)| SigningKey {
             record: self.decrypted(keys::SIGNING_KEYS, &kid, record),
             kid,
@@ -235,7 +234,7 @@ impl View {
     }
 
     pub(crate) fn has_signing_key(&self, kid: &str) -> io::Result<bool> {
-        Ok(self.tree.get(&keys::signing_key(kid))?.is_some())
+        self.has(keys::signing_key(kid))
     }
 
     /// Returns the permissions of an account.
@@ -261,7 +260,7 @@ impl View {
     fn all_grants(&self, account: &Account) -> io::Result<Vec<Grant>> {
         let mut grants = account.grants();
         for group in &self.groups_of(account)? {
-            let record: Option<pb::GroupRecord> = self.message(&keys::group(group))?;
+            let record = self.get(keys::group(group))?;
             grants.extend(parse_grants(&record.unwrap_or_default().grants));
         }
         Ok(grants)
@@ -296,11 +295,10 @@ impl View {
         issuer: &str,
         subject: &str,
     ) -> io::Result<Option<Account>> {
-        let Some(name) = self.tree.get(&keys::identity(issuer, subject))? else {
+        let Some(name) = self.stored(keys::identity(issuer, subject))? else {
             return Ok(None);
         };
-        let name = std::str::from_utf8(&name).map_err(invalid)?;
-        self.account(&name.parse().map_err(invalid)?)
+        self.account(&name.as_str()?.parse().map_err(invalid)?)
     }
 
     /// Returns the principal's account if its credential is still valid. An access key is invalid

@@ -6,7 +6,7 @@ use bytes::Bytes;
 
 use crate::model::access::{AccountName, Pattern, Principal, Rights};
 use crate::model::proto::state::v1::CiTrust;
-use crate::state::keys;
+use crate::state::keys::{self, Stored};
 use crate::state::query::access::accounts::Account;
 use crate::state::query::view::View;
 
@@ -25,7 +25,7 @@ impl View {
     pub(crate) fn ci_identities(&self, issuer: &str) -> io::Result<Vec<Account>> {
         let mut accounts = Vec::new();
         let prefix = keys::ci_identity(issuer, "");
-        for (key, _) in self.tree.all(&prefix)? {
+        for (key, _) in self.all(&prefix)? {
             if let Ok(name) = String::from_utf8_lossy(&key[prefix.len()..]).parse() {
                 accounts.extend(self.account(&name)?);
             }
@@ -72,7 +72,7 @@ impl View {
     /// Returns whether the CI identity adds its permissions to those of other matching identities.
     /// Of the identities from before cluster version 14, only the first match by name applies.
     pub(crate) fn is_combining_identity(&self, name: &str) -> io::Result<bool> {
-        Ok(self.tree.get(&keys::combining_identity(name))?.is_some())
+        self.has(keys::combining_identity(name))
     }
 
     /// Returns a warning if creating or replacing the CI identity `name` can change which of the
@@ -106,11 +106,13 @@ impl View {
 
     /// Returns the session length of a CI identity in seconds, or 0 if its logins end with their tokens.
     pub(crate) fn ci_session(&self, name: &str) -> io::Result<u64> {
-        Ok(self.json(&keys::ci_session(name))?.unwrap_or_default())
+        Ok(self.get(keys::ci_session(name))?.unwrap_or_default())
     }
 
     /// Returns the JSON Web Key Set that a node last fetched from `issuer`.
     pub(crate) fn issuer_keys(&self, issuer: &str) -> io::Result<Option<Bytes>> {
-        self.tree.get(&keys::issuer_keys(issuer))
+        Ok(self
+            .stored(keys::issuer_keys(issuer))?
+            .map(Stored::into_bytes))
     }
 }

@@ -55,7 +55,7 @@ impl View {
         name: &str,
         grant: &pb::GrantRecord,
     ) -> io::Result<Option<String>> {
-        let group: Option<pb::GroupRecord> = self.message(&keys::group(name))?;
+        let group = self.get(keys::group(name))?;
         let members = self.delegated_members(name)?.join(", ");
         let is_needed = !members.is_empty()
             && Extent::of_grants(std::slice::from_ref(grant))
@@ -66,8 +66,8 @@ impl View {
     /// Returns whether a prefix administrator may know a secret of the robot account `account`.
     pub(crate) fn has_delegated_secret(&self, account: &Account, now_ms: u64) -> io::Result<bool> {
         Ok(account.kind() == pb::AccountKind::Token
-            && match self.tree.get(&keys::issuer(account.name.as_str(), ""))? {
-                Some(mark) => !mark.is_empty(),
+            && match self.get(keys::issuer(account.name.as_str(), ""))? {
+                Some(until_ms) => until_ms.is_some(),
                 None => !self.is_admin_issued(account, now_ms)?,
             })
     }
@@ -78,7 +78,7 @@ impl View {
         for account in self.accounts()? {
             let name = account.name.to_string();
             if account.record.groups.iter().any(|own| own == group)
-                && self.tree.get(&keys::issuer(&name, group))?.is_some()
+                && self.has(keys::issuer(&name, group))?
             {
                 members.push(name);
             }

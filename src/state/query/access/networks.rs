@@ -10,8 +10,8 @@ use crate::model::oci::RepositoryName;
 use crate::model::policy::ancestors;
 use crate::model::proto::state::v1::AccountKind;
 use crate::model::proto::state::v1::command::Body;
-use crate::state::keys;
-use crate::state::machine::access::networks::{is_within, parse_rule};
+use crate::state::keys::{self, NetworkRule, Table};
+use crate::state::machine::access::networks::is_within;
 use crate::state::machine::version::sets_networks;
 use crate::state::query::view::View;
 
@@ -25,27 +25,24 @@ fn intersect(a: Option<Networks>, b: Option<Networks>) -> Option<Networks> {
 impl View {
     /// Returns the rule that is set on an account itself, if there is one.
     pub(crate) fn account_networks(&self, name: &str) -> io::Result<Option<Networks>> {
-        self.tree
-            .get(&keys::account_networks(name))?
-            .map(parse_rule)
-            .transpose()
+        self.get(keys::account_networks(name))
     }
 
     /// Returns the `anonymous-from` that is set on exactly this prefix.
     pub(crate) fn anonymous_networks(&self, prefix: &str) -> io::Result<Option<Networks>> {
-        self.tree
-            .get(&keys::anonymous_networks(prefix))?
-            .map(parse_rule)
-            .transpose()
+        self.get(keys::anonymous_networks(prefix))
     }
 
-    /// Returns every rule under the key prefix `kind`, by its account or repository prefix.
-    pub(crate) fn network_rules(&self, kind: &[u8]) -> io::Result<BTreeMap<String, Networks>> {
+    /// Returns every rule of `table`, by its account or repository prefix.
+    pub(crate) fn network_rules(
+        &self,
+        table: Table<NetworkRule>,
+    ) -> io::Result<BTreeMap<String, Networks>> {
         let mut rules = BTreeMap::new();
-        for (key, value) in self.tree.all(kind)? {
+        for (key, value) in self.all(table)? {
             rules.insert(
-                String::from_utf8_lossy(&key[kind.len()..]).into_owned(),
-                parse_rule(value)?,
+                String::from_utf8_lossy(&key[1..]).into_owned(),
+                value.decode()?,
             );
         }
         Ok(rules)
@@ -143,7 +140,7 @@ impl View {
         now_ms: u64,
     ) -> io::Result<bool> {
         // Without network rules, the state machine guards the last administrator.
-        if !sets_networks(body) && !self.tree.has_prefix(keys::ACCOUNT_NETWORKS)? {
+        if !sets_networks(body) && !self.has_any(keys::ACCOUNT_NETWORKS)? {
             return Ok(false);
         }
         self.dry_run(|apply| apply.locks_out(body, caller, client, now_ms))

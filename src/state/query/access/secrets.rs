@@ -6,14 +6,14 @@ use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::secret::{HasSecrets, Secret};
 use crate::state::keyring::KeyError;
-use crate::state::keys;
+use crate::state::keys::{self, Table};
 use crate::state::machine::secrets;
 use crate::state::query::view::View;
 
 impl View {
     /// Returns whether responses that an earlier release stored have yet to be cleaned.
     pub(crate) fn has_unredacted_text(&self) -> io::Result<bool> {
-        Ok(self.tree.get(keys::UNREDACTED)?.is_some())
+        self.has(keys::UNREDACTED)
     }
 
     /// Like [`Self::encryption`], but no node has erased enough until the responses are cleaned.
@@ -29,7 +29,7 @@ impl View {
 
     /// Returns the state of the encryption, or `None` if the secrets are stored in plain text.
     pub(crate) fn encryption(&self) -> io::Result<Option<pb::EncryptionRecord>> {
-        self.message(keys::ENCRYPTION)
+        self.get(keys::ENCRYPTION)
     }
 
     /// Fails with a [`KeyError`] if this view cannot decrypt the secrets.
@@ -38,11 +38,11 @@ impl View {
         Ok(record.map_or(Ok(()), |record| self.keyring.require(&record.key_id))?)
     }
 
-    /// Decrypts the record of the object `name` under the key prefix `kind`. A secret stays
+    /// Decrypts the record of the object `name` of `table`. A secret stays
     /// encrypted if its key is missing, so that the rest of the record is still usable.
-    pub(in crate::state::query) fn decrypted<T: HasSecrets>(
+    pub(in crate::state::query) fn decrypted<C, T: HasSecrets>(
         &self,
-        kind: &[u8],
+        table: Table<C>,
         name: &str,
         mut record: T,
     ) -> T {
@@ -50,7 +50,7 @@ impl View {
             for mut secret in record.secrets() {
                 let _ = self
                     .keyring
-                    .decrypt(&[kind, name.as_bytes()].concat(), &mut secret);
+                    .decrypt(&table.key(name.as_bytes()), &mut secret);
             }
         }
         record

@@ -18,7 +18,7 @@ const MAX_INDEXES: usize = 16;
 impl View {
     /// Returns whether any repository has an index that lists a manifest.
     pub(crate) fn has_indexes(&self) -> io::Result<bool> {
-        self.tree.has_prefix(keys::PARENT_INDEXES)
+        self.has_any(keys::PARENT_INDEXES)
     }
 
     /// Returns whether the manifest is the attestation of a build, deleted or not.
@@ -33,7 +33,7 @@ impl View {
         };
         for index in self.indexes_listing(repository, digest, MAX_INDEXES)? {
             let key = keys::index(repository.as_str(), &subject, &index);
-            if self.tree.get(&key)?.is_some() {
+            if self.has(&key)? {
                 return Ok(true);
             }
         }
@@ -47,11 +47,11 @@ impl View {
         digest: &Digest,
     ) -> io::Result<bool> {
         let name = repository.as_str();
-        let is_listed = |digest: &Digest| self.tree.has_prefix(&keys::indexes(name, digest));
+        let is_listed = |digest: &Digest| self.has_any(keys::indexes(name, digest));
         let Some(held) = self.held_manifest(repository, digest)? else {
             return Ok(false);
         };
-        if is_listed(digest)? || self.tree.has_prefix(&keys::tags_of(name, digest))? {
+        if is_listed(digest)? || self.has_any(keys::tags_of(name, digest))? {
             return Ok(false);
         }
         if held.belongs_to_index {

@@ -4,11 +4,9 @@
 
 use std::io;
 
-use crate::db::decode::decode;
 use crate::model::oci::Digest;
-use crate::model::proto::state::v1 as pb;
+use crate::state::json_records::RetentionRun;
 use crate::state::keys;
-use crate::state::machine::deletion::expired_tags::RetentionRun;
 use crate::state::machine::deletion::gc;
 use crate::state::query::view::View;
 
@@ -30,13 +28,13 @@ pub struct GcPause {
 
 impl View {
     pub(crate) fn retention_run(&self, prefix: &str) -> io::Result<Option<RetentionRun>> {
-        self.json(&keys::retention_run(prefix))
+        self.get(keys::retention_run(prefix))
     }
 
     /// Returns whether the retention rule of `prefix` was set at cluster version 17 or later, and
     /// has had no manual run since.
     pub(crate) fn is_rule_unconfirmed(&self, prefix: &str) -> io::Result<bool> {
-        Ok(self.tree.get(&keys::unconfirmed_rule(prefix))?.is_some())
+        self.has(keys::unconfirmed_rule(prefix))
     }
 
     pub(crate) fn prefixes_with_retention_runs(&self) -> io::Result<Vec<String>> {
@@ -45,7 +43,7 @@ impl View {
 
     /// Returns the reference state of a blob.
     pub fn blob_references(&self, digest: &Digest) -> io::Result<BlobReferences> {
-        let record: pb::BlobRecord = self.message(&keys::blob(digest))?.unwrap_or_default();
+        let record = self.get(keys::blob(digest))?.unwrap_or_default();
         Ok(BlobReferences {
             refs: record.refs,
             zero_since_ms: record.zero_since_ms,
@@ -72,12 +70,10 @@ impl View {
         after: Option<&Digest>,
     ) -> io::Result<(Vec<Digest>, Option<Digest>)> {
         let after = after.map(keys::blob);
-        let page = self
-            .tree
-            .prefix_page(keys::BLOBS, after.as_deref(), gc::MAX_BLOBS_PER_ENTRY)?;
+        let page = self.page(keys::BLOBS, after.as_deref(), gc::MAX_BLOBS_PER_ENTRY)?;
         let (mut found, mut last) = (Vec::new(), None);
         for (key, value) in &page {
-            let record: pb::BlobRecord = decode("blob record", value)?;
+            let record = value.decode()?;
             let (digest, _) = keys::valid(keys::take_digest(&key[1..]))?;
             if record.refs == 0 && record.zero_since_ms <= cutoff_ms {
                 found.push(digest.clone());

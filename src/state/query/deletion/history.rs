@@ -6,10 +6,10 @@
 use std::collections::HashMap;
 use std::io;
 
-use crate::db::decode::{decode, invalid};
+use crate::db::decode::invalid;
 use crate::model::oci::{Digest, RepositoryName, Tag};
 use crate::model::proto::state::v1 as pb;
-use crate::state::keys;
+use crate::state::keys::{self, Proto, Row};
 use crate::state::query::view::View;
 
 /// A deleted tag and its last digest.
@@ -33,9 +33,12 @@ impl View {
     /// Counts the manifests and tag changes that this state has and `other` lacks.
     pub(crate) fn count_pushes_missing_from(&self, other: &View) -> io::Result<u64> {
         let mut missing = 0;
-        for prefix in [keys::REPOSITORY_MANIFESTS, keys::TAG_HISTORIES] {
-            for pair in self.tree.scan(prefix) {
-                missing += u64::from(other.tree.get(&pair?.0)?.is_none());
+        for table in [
+            keys::untyped(keys::REPOSITORY_MANIFESTS),
+            keys::untyped(keys::TAG_HISTORIES),
+        ] {
+            for pair in self.scan(table) {
+                missing += u64::from(!other.has(pair?.0)?);
             }
         }
         Ok(missing)
@@ -48,11 +51,9 @@ impl View {
         tag: &Tag,
     ) -> io::Result<Vec<pb::TagRecord>> {
         let prefix = keys::tag_history(repository.as_str(), tag.as_str());
-        let found = self.tree.all(&prefix)?;
+        let found = self.all(&prefix)?;
         let records = found.iter().rev();
-        records
-            .map(|(_, value)| decode("tag record", value))
-            .collect()
+        records.map(|(_, value)| value.decode()).collect()
     }
 
     /// Returns the tags whose latest history entry is a deletion.
@@ -67,12 +68,12 @@ impl View {
             let index = record.index;
             Some(DeletedTag { tag, digest, index })
         };
-        for pair in self.tree.scan(&prefix) {
+        for pair in self.scan(&prefix) {
             let (key, value) = &pair?;
             let rest = &key[prefix.len()..];
             let name = rest.split(|byte| *byte == 0).next().unwrap_or_default();
             let tag: Tag = String::from_utf8_lossy(name).parse().map_err(invalid)?;
-            let record: pb::TagRecord = decode("tag record", value)?;
+            let record = value.decode()?;
             let before = match last.take() {
                 Some((last_tag, previous_digest, before)) if last_tag == tag => {
                     before.digest.parse().ok().or(previous_digest)
@@ -95,8 +96,8 @@ impl View {
         let times = manifests.map(|(digest, record)| (digest, record.pulled_at_ms));
         let direct: HashMap<_, _> = times.filter(|(_, at_ms)| *at_ms > 0).collect();
         let mut last = direct.clone();
-        let prefix = keys::in_repository(b'e', repository.as_str());
-        for (key, _) in self.tree.all(&prefix)? {
+        let prefix = keys::all_indexes(repository.as_str());
+        for (key, _) in self.all(&prefix)? {
             let parsed = keys::take_digest(&key[prefix.len()..])
                 .and_then(|(child, rest)| Some((child, keys::take_digest(rest)?.0)));
             let (child, index) = parsed.ok_or_else(|| invalid("invalid index reference key"))?;
@@ -113,10 +114,8 @@ impl View {
         &self,
         after: Option<&RepositoryName>,
     ) -> io::Result<Option<RepositoryName>> {
-        let after = after.map(|name| [keys::tag_histories(name.as_str()), vec![u8::MAX]].concat());
-        let page = self
-            .tree
-            .prefix_page(keys::TAG_HISTORIES, after.as_deref(), 1)?;
+        let after = after.map(|name| keys::tag_histories(name.as_str()).followed_by(&[u8::MAX]));
+        let page = self.page(keys::TAG_HISTORIES, after.as_deref(), 1)?;
         let name = page.first().and_then(|(key, _)| keys::take_repository(key));
         name.map(|name| name.parse().map_err(invalid)).transpose()
     }
@@ -146,18 +145,14 @@ impl View {
 
     /// Returns the legal holds of all repositories, including expired ones.
     pub fn holds(&self) -> io::Result<Vec<LegalHold>> {
-        self.holds_in(keys::HOLDS)
-    }
-
-    fn holds_in(&self, prefix: &[u8]) -> io::Result<Vec<LegalHold>> {
-        let found = self.tree.all(prefix)?;
-        let decode_hold = |(key, value): &(bytes::Bytes, bytes::Bytes)| {
+        let found = self.all(keys::HOLDS)?;
+        let decode_hold = |(key, value): &Row<Proto<pb::HoldRecord>>| {
             let parsed = keys::take_repository_manifest(key);
             let (name, digest) = parsed.ok_or_else(|| invalid("invalid legal hold key"))?;
             Ok(LegalHold {
                 repository: name.parse().map_err(invalid)?,
                 digest,
-                record: decode("hold record", value)?,
+                record: value.decode()?,
             })
         };
         found.iter().map(decode_hold).collect()

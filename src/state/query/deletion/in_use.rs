@@ -5,7 +5,7 @@ use std::io;
 
 use crate::model::oci::{Digest, ImageName, Reference, RepositoryName, Tag, subject_of_tag};
 use crate::state::keys;
-use crate::state::machine::deletion::in_use::{Clusters, parse_clusters};
+use crate::state::machine::deletion::in_use::Clusters;
 use crate::state::query::images::contents::Image;
 use crate::state::query::view::View;
 
@@ -29,8 +29,7 @@ impl View {
 
     pub(crate) fn config_digest(&self, manifest: &Digest) -> io::Result<Option<Digest>> {
         let bytes = self
-            .tree
-            .get(&keys::manifest_bytes(manifest))?
+            .get(keys::manifest_bytes(manifest))?
             .unwrap_or_default();
         let json: serde_json::Value = serde_json::from_slice(&bytes).unwrap_or_default();
         Ok(json["config"]["digest"]
@@ -119,10 +118,9 @@ impl View {
         repository: &RepositoryName,
         reference: &Reference,
     ) -> io::Result<Clusters> {
-        let value = self
-            .tree
-            .get(&keys::in_use(repository.as_str(), reference))?;
-        Ok(parse_clusters(&value.unwrap_or_default()))
+        Ok(self
+            .get(keys::in_use(repository.as_str(), reference))?
+            .unwrap_or_default())
     }
 
     /// Returns the reports that list a manifest, an index above it or one of its platforms, by
@@ -134,7 +132,7 @@ impl View {
     ) -> io::Result<Clusters> {
         let mut clusters = Clusters::new();
         let prefix = keys::in_use_of(repository.as_str());
-        if !self.tree.has_prefix(&prefix)? {
+        if !self.has_any(&prefix)? {
             return Ok(clusters);
         }
         for child in self.children_of(digest)? {

@@ -15,7 +15,7 @@ use crate::state::query::view::View;
 
 impl View {
     pub(crate) fn pull_coverage_record(&self) -> io::Result<Option<pb::PullCoverageRecord>> {
-        self.message(keys::PULL_COVERAGE)
+        self.get(keys::PULL_COVERAGE)
     }
 
     /// Returns the period for which all pulls are recorded, or `None` before the first round

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 use std::io;
 
-use crate::db::decode::{decode, invalid};
+use crate::db::decode::invalid;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::proto::state::v1 as pb;
-use crate::state::keys;
+use crate::state::keys::{self, Proto, Row, TableKey};
 use crate::state::query::view::View;
 
 /// A manifest in a recycle bin.
@@ -35,7 +35,7 @@ impl View {
     ) -> io::Result<Vec<Binned>> {
         let name = repository.as_str();
         let after = after.map(|last| keys::binned(name, &last.digest));
-        self.binned_in(&keys::binned_of(name), after.as_deref(), limit)
+        self.binned_in(keys::binned_of(name), after.as_deref(), limit)
     }
 
     pub(crate) fn is_binned(
@@ -44,14 +44,13 @@ impl View {
         digest: &Digest,
     ) -> io::Result<bool> {
         let key = keys::binned(repository.as_str(), digest);
-        Ok(self.tree.get(&key)?.is_some())
+        self.has(&key)
     }
 
     /// Returns when a deleted manifest was pushed, in milliseconds since the Unix epoch.
     pub(crate) fn binned_push_time_ms(&self, binned: &Binned) -> io::Result<u64> {
         let bin = keys::bin_of(binned.repository.as_str());
-        let record: Option<pb::RepositoryManifestRecord> =
-            self.message(&keys::repository_manifest(&bin, &binned.digest))?;
+        let record = self.get(keys::repository_manifest(&bin, &binned.digest))?;
         Ok(record.unwrap_or_default().pushed_at_ms)
     }
 
@@ -86,23 +85,23 @@ impl View {
 
     /// Returns all manifests in a repository's recycle bin.
     pub(crate) fn binned_of(&self, repository: &RepositoryName) -> io::Result<Vec<Binned>> {
-        self.binned_in(&keys::binned_of(repository.as_str()), None, usize::MAX)
+        self.binned_in(keys::binned_of(repository.as_str()), None, usize::MAX)
     }
 
     fn binned_in(
         &self,
-        prefix: &[u8],
+        prefix: impl TableKey<Codec = Proto<pb::BinnedRecord>>,
         after: Option<&[u8]>,
         limit: usize,
     ) -> io::Result<Vec<Binned>> {
-        let found = self.tree.prefix_page(prefix, after, limit)?;
-        let binned = |(key, value): &(bytes::Bytes, bytes::Bytes)| {
+        let found = self.page(prefix, after, limit)?;
+        let binned = |(key, value): &Row<Proto<pb::BinnedRecord>>| {
             let parsed = keys::take_repository_manifest(key);
             let (name, digest) = parsed.ok_or_else(|| invalid("invalid recycle bin key"))?;
             Ok(Binned {
                 repository: name.parse().map_err(invalid)?,
                 digest,
-                record: decode("recycle bin record", value)?,
+                record: value.decode()?,
             })
         };
         found.iter().map(binned).collect()

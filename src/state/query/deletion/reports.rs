@@ -8,7 +8,7 @@ use crate::model::oci::{ImageName, Reference, RepositoryName};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::state::keys;
-use crate::state::machine::deletion::in_use::{Clusters, MAX_CHANGES_PER_ENTRY, parse_clusters};
+use crate::state::machine::deletion::in_use::{Clusters, MAX_CHANGES_PER_ENTRY};
 use crate::state::query::view::View;
 
 const PAGE_SIZE: usize = 1000;
@@ -134,7 +134,7 @@ fn parse_image(path: &[u8]) -> io::Result<ImageName> {
 impl View {
     /// Returns all reports, in name order.
     pub(crate) fn in_use_reports(&self) -> io::Result<Vec<(String, pb::InUseRecord)>> {
-        self.records(keys::IN_USE_REPORTS, "report")
+        self.records(keys::IN_USE_REPORTS)
     }
 
     pub(crate) fn overdue_reports(&self, now_ms: u64) -> io::Result<usize> {
@@ -158,9 +158,8 @@ impl View {
                 continue;
             }
             // The report may be overdue because its account has expired or was removed.
-            let path = keys::path(repository.as_str(), &[]);
-            let listed = keys::of_path(&keys::reported_by(&name), &path);
-            if self.tree.has_prefix(&listed)?
+            let listed = keys::reported_in(&name, repository.as_str());
+            if self.has_any(&listed)?
                 || !self.is_reporter_denied(&record.reporter, repository, now_ms)?
             {
                 times.push(record.reported_at_ms);
@@ -180,19 +179,17 @@ impl View {
 
     /// Reads a report. Its revision is read first, so an update based on a torn read is refused.
     pub(crate) fn stored_report(&self, name: &str) -> io::Result<StoredReport> {
-        let record = self
-            .message(&keys::in_use_report(name))?
-            .unwrap_or_default();
+        let record = self.get(keys::in_use_report(name))?.unwrap_or_default();
         let prefix = keys::reported_by(name);
         let mut report = StoredReport {
             name: name.to_owned(),
             record,
             ..StoredReport::default()
         };
-        for (key, value) in self.tree.all(&prefix)? {
+        for (key, value) in self.all(&prefix)? {
             let image = parse_image(&key[prefix.len()..])?;
-            if let Ok(end) = value[..].try_into() {
-                report.unlisted.insert(image, u64::from_be_bytes(end));
+            if let Some(end) = value.decode()? {
+                report.unlisted.insert(image, end);
             } else {
                 report.images.insert(image);
             }
@@ -207,15 +204,13 @@ impl View {
         after: Option<&ImageName>,
     ) -> io::Result<Vec<(ImageName, Clusters)>> {
         let after = after.map(|image| keys::in_use(image.repository.as_str(), &image.reference));
-        let page = self
-            .tree
-            .prefix_page(keys::IN_USE_IMAGES, after.as_deref(), PAGE_SIZE)?;
+        let page = self.page(keys::IN_USE_IMAGES, after.as_deref(), PAGE_SIZE)?;
         let mut images = Vec::new();
         for (key, value) in page {
             let (image, mut clusters) = (parse_image(&key[1..])?, Clusters::new());
-            for name in parse_clusters(&value) {
-                let end = self.tree.get(&keys::report_entry(&name, &image))?;
-                clusters.extend(end.filter(|end| end.is_empty()).map(|_| name));
+            for name in value.decode()? {
+                let end = self.get(keys::report_entry(&name, &image))?;
+                clusters.extend(end.filter(Option::is_none).map(|_| name));
             }
             images.push((image, clusters));
         }

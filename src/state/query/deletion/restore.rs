@@ -173,9 +173,7 @@ impl View {
         while let Some(part) = pending.pop() {
             let mut records: Vec<pb::RepositoryManifestRecord> = Vec::new();
             for location in &locations {
-                records.extend(self.message::<pb::RepositoryManifestRecord>(
-                    &keys::repository_manifest(location, &part),
-                )?);
+                records.extend(self.get(keys::repository_manifest(location, &part))?);
             }
             // Only a manifest that the cache `fetched` can depend on the upstream for missing
             // parts.

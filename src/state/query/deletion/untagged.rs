@@ -3,9 +3,7 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use crate::db::decode::decode;
 use crate::model::oci::{Digest, RepositoryName, Tag};
-use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::query::view::View;
 
@@ -57,11 +55,11 @@ impl View {
         let name = repository.as_str();
         let prefix = keys::manifests_of(name);
         let mut found = Vec::new();
-        for pair in self.tree.scan(&prefix) {
+        for pair in self.scan(&prefix) {
             let (key, value) = &pair?;
             let (digest, _) = keys::valid(keys::take_digest(&key[prefix.len()..]))?;
-            if self.tree.has_prefix(&keys::tags_of(name, &digest))?
-                || self.tree.has_prefix(&keys::indexes(name, &digest))?
+            if self.has_any(keys::tags_of(name, &digest))?
+                || self.has_any(keys::indexes(name, &digest))?
             {
                 continue;
             }
@@ -75,8 +73,7 @@ impl View {
                 }
                 Err(_) => false,
             };
-            let repo_manifest: pb::RepositoryManifestRecord =
-                decode("repository manifest record", value)?;
+            let repo_manifest = value.decode()?;
             if !has_live_subject || repo_manifest.belongs_to_index {
                 found.push(Untagged {
                     digest,
@@ -91,7 +88,7 @@ impl View {
         }
         // An index from before command version 3 has no parent records, so only its own record tells.
         let mut index_children: BTreeSet<Digest> = BTreeSet::new();
-        for pair in self.tree.scan(&prefix) {
+        for pair in self.scan(&prefix) {
             let (digest, _) = keys::valid(keys::take_digest(&pair?.0[prefix.len()..]))?;
             index_children.extend(
                 self.manifest_record(&digest)?

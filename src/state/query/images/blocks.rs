@@ -8,11 +8,10 @@ use std::io;
 
 use serde::Deserialize;
 
-use crate::db::decode::decode_json;
 use crate::model::oci::Digest;
 use crate::model::pulls::BLOCKED;
+use crate::state::json_records::BlockRecord;
 use crate::state::keys;
-use crate::state::machine::images::blocks::BlockRecord;
 use crate::state::query::view::View;
 
 const MAX_MANIFESTS_PER_ID: usize = 1000;
@@ -39,8 +38,8 @@ impl View {
             return Ok(padded);
         };
         let mut found = BTreeSet::new();
-        for key in [keys::manifest(start), keys::blob(start)] {
-            for (key, _) in self.tree.prefix_page(&key[..2 + hex.len() / 2], None, 16)? {
+        for key in [keys::manifest(start).to_vec(), keys::blob(start).to_vec()] {
+            for (key, _) in self.page(keys::untyped(&key[..2 + hex.len() / 2]), None, 16)? {
                 found.extend(
                     keys::take_digest(&key[1..])
                         .map(|(digest, _)| digest)
@@ -67,10 +66,10 @@ impl View {
     }
 
     pub(crate) fn blocks(&self) -> io::Result<Vec<(String, BlockRecord)>> {
-        let blocks = self.tree.scan(keys::BLOCKS).map(|pair| {
+        let blocks = self.scan(keys::BLOCKS).map(|pair| {
             let (key, json) = pair?;
-            let (digest, _) = keys::valid(keys::take_digest(&key[keys::BLOCKS.len()..]))?;
-            Ok((digest.to_string(), decode_json(&json)?))
+            let (digest, _) = keys::valid(keys::take_digest(&key[1..]))?;
+            Ok((digest.to_string(), json.decode()?))
         });
         blocks.collect()
     }
@@ -81,11 +80,7 @@ impl View {
 
     /// Returns the log index at which a block was last lifted, or 0.
     pub(crate) fn last_unblock(&self) -> io::Result<u64> {
-        Ok(self
-            .tree
-            .get(keys::LAST_UNBLOCK)?
-            .and_then(|value| value.first_chunk().copied())
-            .map_or(0, u64::from_be_bytes))
+        Ok(self.get(keys::LAST_UNBLOCK)?.unwrap_or(0))
     }
 
     /// Returns `image` and the manifests below it, which a block of it covers or would cover.
@@ -99,10 +94,10 @@ impl View {
             .digest_page(&keys::blocks_covering(manifest), None, 1)?
             .pop()
         else {
-            if !self.tree.has_prefix(keys::BLOCKED_PARTS)? {
+            if !self.has_any(keys::BLOCKED_PARTS)? {
                 return Ok(None);
             }
-            let bytes = self.tree.get(&keys::manifest_bytes(manifest))?;
+            let bytes = self.get(keys::manifest_bytes(manifest))?;
             return self.image_id_block(manifest, &bytes.unwrap_or_default());
         };
         let reason = self.block(&blocked)?.unwrap_or_default().reason;
@@ -124,7 +119,7 @@ impl View {
         let Some(id) = image_id(bytes) else {
             return Ok(None);
         };
-        let block = self.json::<BlockRecord>(&keys::block(&id))?;
+        let block = self.get(keys::block(&id))?;
         Ok(block.map(|block| {
             format!(
                 "{manifest}{BLOCKED}, by its image ID {id}: {}",
@@ -135,7 +130,7 @@ impl View {
 
     /// Returns the message for clients if a block covers `image` or one of its platforms.
     pub(crate) fn image_block(&self, image: &Digest) -> io::Result<Option<String>> {
-        if !self.tree.has_prefix(keys::BLOCKED_PARTS)? {
+        if !self.has_any(keys::BLOCKED_PARTS)? {
             return Ok(None);
         }
         let parts = self.block_parts(image)?;

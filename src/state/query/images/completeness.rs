@@ -137,9 +137,7 @@ impl View {
         if upstreams.is_empty() {
             return Ok(found);
         }
-        let page = self
-            .tree
-            .prefix_page(keys::MISSING, cursor.as_deref(), PAGE_SIZE)?;
+        let page = self.page(keys::MISSING, cursor.as_deref(), PAGE_SIZE)?;
         for (key, _) in &page {
             let malformed = || invalid("invalid key for an absent blob");
             let (name, blob) = keys::take_repository_manifest(key).ok_or_else(malformed)?;
@@ -155,7 +153,7 @@ impl View {
                     *cursor = Some(key.to_vec());
                 }
                 // A sparse repository or a recycle bin can have many such keys, so skip them all.
-                None => *cursor = prefix_end(&keys::in_repository(keys::MISSING[0], name)),
+                None => *cursor = prefix_end(&keys::all_missing(name)),
             }
         }
         if page.len() < PAGE_SIZE {
@@ -171,7 +169,7 @@ impl View {
         mut has_blob: impl FnMut(&Digest, u64) -> io::Result<bool>,
         mut visit: impl FnMut(&RepositoryName, &Digest, &[String], Option<Incomplete>) -> io::Result<()>,
     ) -> io::Result<()> {
-        for pair in self.tree.scan(keys::REPOSITORY_MANIFESTS) {
+        for pair in self.scan(keys::REPOSITORY_MANIFESTS) {
             let (key, _) = &pair?;
             let (name, digest) = keys::valid(keys::take_repository_manifest(key))?;
             if keys::repository_of_bin(name).is_some() {
@@ -179,7 +177,7 @@ impl View {
             }
             let repository: RepositoryName = name.parse().map_err(invalid)?;
             let missing = self.missing_parts(&repository, &digest, &mut has_blob)?;
-            let tags = self.names(&keys::tags_of(name, &digest), None, usize::MAX)?;
+            let tags = self.names(keys::tags_of(name, &digest), None, usize::MAX)?;
             visit(&repository, &digest, &tags, missing)?;
         }
         Ok(())

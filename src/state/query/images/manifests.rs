@@ -9,12 +9,12 @@ use std::io;
 
 use bytes::Bytes;
 
-use crate::db::decode::{decode, invalid};
+use crate::db::decode::invalid;
 use crate::db::kv::paging::paged;
 use crate::model::oci::{Digest, RepositoryName, Tag};
 use crate::model::policy::Prefix;
 use crate::model::proto::state::v1 as pb;
-use crate::state::keys;
+use crate::state::keys::{self, PartOf, Proto, Row};
 use crate::state::query::view::View;
 
 /// A manifest as it is served to clients.
@@ -34,6 +34,8 @@ struct MediaType {
     #[prost(string, tag = "1")]
     media_type: String,
 }
+
+impl PartOf<pb::ManifestRecord> for MediaType {}
 
 /// Returns the `mediaType` of a manifest that begins as usual, which saves reading its record. A
 /// push is rejected if its `Content-Type` differs from this field.
@@ -98,11 +100,11 @@ impl View {
         limit: usize,
     ) -> io::Result<Vec<(Digest, pb::RepositoryManifestRecord)>> {
         let prefix = keys::manifests_of(repository.as_str());
-        let found = self.tree.prefix_page(&prefix, None, limit)?;
-        let decode_entry = |(key, value): &(Bytes, Bytes)| {
+        let found = self.page(&prefix, None, limit)?;
+        let decode_entry = |(key, value): &Row<Proto<pb::RepositoryManifestRecord>>| {
             let digest = keys::take_digest(&key[prefix.len()..]);
             let (digest, _) = digest.ok_or_else(|| invalid("invalid repository manifest key"))?;
-            Ok((digest, decode("repository manifest record", value)?))
+            Ok((digest, value.decode()?))
         };
         found.iter().map(decode_entry).collect()
     }
@@ -127,7 +129,7 @@ impl View {
 
     pub fn has_repository(&self, repository: &RepositoryName) -> io::Result<bool> {
         let key = keys::repository(repository.as_str());
-        Ok(self.tree.get(&key)?.is_some())
+        self.has(&key)
     }
 
     /// Returns a page of tag names after `after`, in byte order.
@@ -137,7 +139,7 @@ impl View {
         after: Option<&str>,
         limit: usize,
     ) -> io::Result<Vec<String>> {
-        self.names(&keys::tags(repository.as_str()), after, limit)
+        self.names(keys::tags(repository.as_str()), after, limit)
     }
 
     /// Returns the first `limit` tags that point to the manifest.
@@ -160,7 +162,7 @@ impl View {
 
     pub fn has_manifest(&self, repository: &RepositoryName, digest: &Digest) -> io::Result<bool> {
         let key = keys::repository_manifest(repository.as_str(), digest);
-        Ok(self.tree.get(&key)?.is_some())
+        self.has(&key)
     }
 
     /// Returns a manifest if the repository has it.
@@ -177,13 +179,13 @@ impl View {
 
     /// Returns a manifest of any repository.
     fn manifest_content(&self, digest: &Digest) -> io::Result<Option<StoredManifest>> {
-        let Some(bytes) = self.tree.get(&keys::manifest_bytes(digest))? else {
+        let Some(bytes) = self.get(keys::manifest_bytes(digest))? else {
             return Ok(None);
         };
         let media_type = match leading_media_type(&bytes) {
             Some(media_type) => Some(media_type.to_owned()),
             None => self
-                .message::<MediaType>(&keys::manifest(digest))?
+                .get_part::<_, MediaType>(keys::manifest(digest))?
                 .map(|record| record.media_type),
         };
         Ok(media_type.map(|media_type| StoredManifest {
@@ -216,7 +218,7 @@ impl View {
     }
 
     pub fn manifest_record(&self, digest: &Digest) -> io::Result<Option<pb::ManifestRecord>> {
-        self.message(&keys::manifest(digest))
+        self.get(keys::manifest(digest))
     }
 
     /// Returns a page of the repository's manifests that list the blob without linking it.
@@ -234,7 +236,7 @@ impl View {
 
     /// Returns whether any repository has a manifest with an absent blob.
     pub fn has_absent_blobs(&self) -> io::Result<bool> {
-        self.tree.has_prefix(keys::MISSING)
+        self.has_any(keys::MISSING)
     }
 
     /// Returns a page of tags after `after` with their records, in byte order.
@@ -246,10 +248,10 @@ impl View {
     ) -> io::Result<Vec<(String, pb::TagRecord)>> {
         let prefix = keys::tags(repository.as_str());
         let after = after.map(|tag| keys::tag(repository.as_str(), tag));
-        let page = self.tree.prefix_page(&prefix, after.as_deref(), limit)?;
-        let decode_tag = |(key, value): (bytes::Bytes, bytes::Bytes)| {
+        let page = self.page(&prefix, after.as_deref(), limit)?;
+        let decode_tag = |(key, value): Row<Proto<pb::TagRecord>>| {
             let tag = String::from_utf8_lossy(&key[prefix.len()..]).into_owned();
-            Ok((tag, decode("tag record", &value)?))
+            Ok((tag, value.decode()?))
         };
         page.into_iter().map(decode_tag).collect()
     }
@@ -269,7 +271,7 @@ impl View {
         &self,
         repository: &RepositoryName,
     ) -> io::Result<Option<pb::RepositoryRecord>> {
-        self.message(&keys::repository(repository.as_str()))
+        self.get(keys::repository(repository.as_str()))
     }
 }
 

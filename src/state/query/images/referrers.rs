@@ -32,8 +32,8 @@ impl View {
         &self,
         repository: &RepositoryName,
     ) -> io::Result<HashSet<Digest>> {
-        let prefix = keys::in_repository(b'f', repository.as_str());
-        let pairs = self.tree.all(&prefix)?;
+        let prefix = keys::all_referrers(repository.as_str());
+        let pairs = self.all(&prefix)?;
         let referrers = pairs.iter().map(|(key, _)| {
             let (_subject, rest) = keys::valid(keys::take_digest(&key[prefix.len()..]))?;
             Ok(keys::valid(keys::take_digest(rest))?.0)
@@ -68,9 +68,7 @@ impl View {
         let after = after.map(|after| keys::referrer(repository.as_str(), subject, after));
         let mut found = Vec::new();
         let mut bytes = 0;
-        let keys = self
-            .tree
-            .prefix_page(&prefix, after.as_deref(), MAX_SCANNED_PER_PAGE + 1)?;
+        let keys = self.page(&prefix, after.as_deref(), MAX_SCANNED_PER_PAGE + 1)?;
         let mut last = None;
         for (n, (key, _)) in keys.iter().enumerate() {
             let (digest, _) = keys::valid(keys::take_digest(&key[prefix.len()..]))?;

@@ -16,13 +16,13 @@ use std::{fmt, io};
 use bytes::Bytes;
 use prost::Message;
 
-use crate::db::decode::{decode, invalid};
+use crate::db::decode::invalid;
 use crate::model::access::{Pattern, Principal, Rights};
 use crate::model::exposure::{Exposure, Vulnerability, summarize};
 use crate::model::oci::{Digest, Manifest, RepositoryName};
 use crate::model::proto::state::v1 as pb;
 use crate::model::scanner::Scanner;
-use crate::state::keys;
+use crate::state::keys::{self, PartOf};
 use crate::state::query::images::search_scope::{Scope, end_of, read_records, successor};
 use crate::state::query::view::View;
 
@@ -109,6 +109,8 @@ struct Origin {
     internal: bool,
 }
 
+impl PartOf<pb::RepositoryManifestRecord> for Origin {}
+
 /// A repository or recycle bin that the principal may read.
 struct Source {
     repository: RepositoryName,
@@ -170,10 +172,10 @@ struct Search<'a> {
 impl Search<'_> {
     /// Returns false if no manifest of `repository`, which is stored as `name`, can match the query.
     fn may_match(&self, name: &str, repository: &str) -> io::Result<bool> {
-        let tree = &self.view.tree;
+        let view = self.view;
         if let Some(layer) = &self.query.layer
-            && tree.get(&keys::link(name, layer))?.is_none()
-            && !tree.has_prefix(&keys::missing(name, layer))?
+            && !view.has(keys::link(layer, name))?
+            && !view.has_any(keys::missing(name, layer))?
         {
             return Ok(false);
         }
@@ -181,9 +183,7 @@ impl Search<'_> {
         if let Ok(digest) = text.rsplit('@').next().unwrap_or(text).parse()
             && !repository.ends_with(Digest::algorithm(&digest).as_str())
         {
-            return Ok(tree
-                .get(&keys::repository_manifest(name, &digest))?
-                .is_some());
+            return view.has(keys::repository_manifest(name, &digest));
         }
         // A tag contains none of `:`, `@` and `/`.
         Ok(match text.split_once([':', '@']) {
@@ -210,7 +210,7 @@ impl Search<'_> {
             is_recycle_bin: owner.is_some(),
             scanners,
             lacks_layer: match &self.query.layer {
-                Some(layer) => self.view.tree.has_prefix(&keys::missing(name, layer))?,
+                Some(layer) => self.view.has_any(keys::missing(name, layer))?,
                 None => false,
             },
         }))
@@ -220,7 +220,7 @@ impl Search<'_> {
     fn batch(&self, from: &[u8], count: usize) -> io::Result<Vec<Candidate>> {
         let mut batch = Vec::new();
         let (mut current, mut source) = (String::new(), None);
-        let (kind, end) = (keys::REPOSITORY_MANIFESTS, end_of(&[]));
+        let (kind, end) = (keys::REPOSITORY_MANIFESTS.prefix(), end_of(&[]));
         let mut next = Some(from.to_vec());
         while let Some(from) = next.take() {
             let mut skipped = 0;
@@ -248,7 +248,8 @@ impl Search<'_> {
                         return Ok(next.is_none());
                     }
                     skipped = 0;
-                    if !decode::<Origin>("repository manifest record", value)?.internal {
+                    let origin: Origin = keys::REPOSITORY_MANIFESTS.decode_part(value)?;
+                    if !origin.internal {
                         batch.push(Candidate {
                             source: Rc::clone(source),
                             path,
@@ -302,7 +303,7 @@ impl Search<'_> {
             return Ok(());
         }
         let (mut pending, mut full_name) = (Vec::new(), Vec::new());
-        self.scan_related(batch, keys::MANIFEST_TAGS, |name, digest, tag| {
+        self.scan_related(batch, keys::MANIFEST_TAGS.prefix(), |name, digest, tag| {
             full_name.clear();
             full_name.extend_from_slice(name.as_bytes());
             full_name.push(b':');
@@ -313,13 +314,17 @@ impl Search<'_> {
         })?;
         let mut children: HashMap<Vec<u8>, Vec<Vec<u8>>> = HashMap::new();
         if may_be_digest || !pending.is_empty() {
-            self.scan_related(batch, keys::PARENT_INDEXES, |name, child, index| {
-                if matches_digest(name, index) {
-                    pending.push(keys::path(name, child));
-                }
-                let siblings = children.entry(keys::path(name, index)).or_default();
-                siblings.push(keys::path(name, child));
-            })?;
+            self.scan_related(
+                batch,
+                keys::PARENT_INDEXES.prefix(),
+                |name, child, index| {
+                    if matches_digest(name, index) {
+                        pending.push(keys::path(name, child));
+                    }
+                    let siblings = children.entry(keys::path(name, index)).or_default();
+                    siblings.push(keys::path(name, child));
+                },
+            )?;
         }
         let mut selected = HashSet::new();
         while let Some(path) = pending.pop() {
@@ -340,7 +345,7 @@ impl Search<'_> {
             Ok(())
         })?;
         let layer = keys::encoded_digest(layer);
-        self.scan_related(batch, keys::MISSING, |name, blob, manifest| {
+        self.scan_related(batch, keys::MISSING.prefix(), |name, blob, manifest| {
             if *blob == layer[..] {
                 referencing.insert(keys::path(name, manifest));
             }
@@ -359,28 +364,44 @@ impl Search<'_> {
         let is_covered = |number: usize| !batch[number].source.scanners.is_empty();
         let mut exposures = vec![Some(Exposure::NotScanned); batch.len()];
         let covered = digests(batch, is_covered);
-        read_records(self.view, keys::SCAN_SUMMARIES, covered, |number, value| {
-            exposures[number] = Some(evaluate(number, value)?);
-            Ok(())
-        })?;
+        read_records(
+            self.view,
+            keys::SCAN_SUMMARIES.prefix(),
+            covered,
+            |number, value| {
+                exposures[number] = Some(evaluate(number, value)?);
+                Ok(())
+            },
+        )?;
         let unknown = digests(batch, |number| {
             exposures[number] == Some(Exposure::NotScanned)
         });
-        read_records(self.view, keys::MANIFEST_BYTES, unknown, |number, value| {
-            if Manifest::parse(None, value).is_ok_and(|manifest| !manifest.is_container_image()) {
-                exposures[number] = None;
-            }
-            Ok(())
-        })?;
+        read_records(
+            self.view,
+            keys::MANIFEST_BYTES.prefix(),
+            unknown,
+            |number, value| {
+                if Manifest::parse(None, value).is_ok_and(|manifest| !manifest.is_container_image())
+                {
+                    exposures[number] = None;
+                }
+                Ok(())
+            },
+        )?;
         // A result from before cluster version 13 has no summary until the image is rescanned.
         let unknown = digests(batch, |number| {
             exposures[number] == Some(Exposure::NotScanned) && is_covered(number)
         });
-        read_records(self.view, keys::SCAN_RESULTS, unknown, |number, value| {
-            let record: pb::VerdictRecord = decode("scan results", value)?;
-            exposures[number] = Some(evaluate(number, &summarize(&record))?);
-            Ok(())
-        })?;
+        read_records(
+            self.view,
+            keys::SCAN_RESULTS.prefix(),
+            unknown,
+            |number, value| {
+                let record = keys::SCAN_RESULTS.decode(value)?;
+                exposures[number] = Some(evaluate(number, &summarize(&record))?);
+                Ok(())
+            },
+        )?;
         for (candidate, exposure) in batch.iter_mut().zip(exposures) {
             candidate.exposure = exposure;
         }

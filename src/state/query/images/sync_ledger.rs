@@ -156,19 +156,7 @@ impl View {
         peer: &str,
         tag: &Tag,
     ) -> io::Result<Option<(u64, String)>> {
-        let Some(value) =
-            self.tree
-                .get(&keys::synced_tag(repository.as_str(), peer, tag.as_str()))?
-        else {
-            return Ok(None);
-        };
-        let (index, digest) = value
-            .split_first_chunk()
-            .ok_or_else(|| invalid("sync ledger entry"))?;
-        Ok(Some((
-            u64::from_be_bytes(*index),
-            String::from_utf8_lossy(digest).into_owned(),
-        )))
+        self.get(keys::synced_tag(repository.as_str(), peer, tag.as_str()))
     }
 
     /// Returns whether an entry for `peer` can be recorded without exceeding the private limit.
@@ -180,7 +168,10 @@ impl View {
         let account = &entries[..entries.len() - peer.name.len() - 1];
         let mut after: Option<Vec<u8>> = None;
         for _ in 0..MAX_PRIVATE_PEERS {
-            match self.tree.prefix_page(account, after.as_deref(), 1)?.first() {
+            match self
+                .page(keys::untyped(account), after.as_deref(), 1)?
+                .first()
+            {
                 Some((key, _)) if !key.starts_with(&entries) => {
                     // Skips the other tags of this peer.
                     let separator = key.iter().rposition(|byte| *byte == 0).unwrap_or(0);

@@ -62,9 +62,7 @@ impl View {
             let mut needed = Vec::new();
             for (digest, _) in all.iter().filter(|_| !unneeded.is_empty()) {
                 if !unneeded.contains(digest)
-                    || self
-                        .tree
-                        .has_prefix(&keys::tags_of(repository.as_str(), digest))?
+                    || self.has_any(keys::tags_of(repository.as_str(), digest))?
                 {
                     needed.push(digest.clone());
                 }

@@ -9,7 +9,7 @@ use std::io;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::policy::{Key, Prefix, ancestors, is_under, quota_exceeded_message};
 use crate::model::proto::state::v1 as pb;
-use crate::state::keys;
+use crate::state::keys::{self, Proto, Row};
 use crate::state::query::view::View;
 
 /// The quota utilization at which a warning is issued.
@@ -19,12 +19,12 @@ const LINK_PAGE_SIZE: usize = 100;
 
 impl View {
     pub fn usage(&self, prefix: &str) -> io::Result<pb::UsageRecord> {
-        Ok(self.message(&keys::usage(prefix))?.unwrap_or_default())
+        Ok(self.get(keys::usage(prefix))?.unwrap_or_default())
     }
 
     /// Returns whether existing data is still being counted, in which case usage is too low.
     pub(crate) fn is_backfilling_usage(&self) -> io::Result<bool> {
-        Ok(self.tree.get(keys::USAGE_WALK)?.is_some())
+        self.has(keys::USAGE_WALK)
     }
 
     /// Returns a page of usage by prefix or repository, in byte order. `*` is the whole registry.
@@ -34,12 +34,10 @@ impl View {
         limit: usize,
     ) -> io::Result<Vec<(String, pb::UsageRecord)>> {
         let after = after.map(keys::usage);
-        let page = self
-            .tree
-            .prefix_page(keys::USAGE, after.as_deref(), limit)?;
-        let usage = |(key, value): &(bytes::Bytes, bytes::Bytes)| {
-            let name = String::from_utf8_lossy(&key[keys::USAGE.len()..]).into_owned();
-            Ok((name, crate::db::decode::decode("usage", value)?))
+        let page = self.page(keys::USAGE, after.as_deref(), limit)?;
+        let usage = |(key, value): &Row<Proto<pb::UsageRecord>>| {
+            let name = String::from_utf8_lossy(&key[1..]).into_owned();
+            Ok((name, value.decode()?))
         };
         page.iter().map(usage).collect()
     }
@@ -68,7 +66,7 @@ impl View {
 
     /// Returns the higher of the byte and tag quota utilizations, if it warrants a warning.
     fn warning_percent(&self, prefix: &str) -> io::Result<Option<u64>> {
-        let policy: Option<pb::PolicyRecord> = self.message(&keys::policy(prefix))?;
+        let policy = self.get(keys::policy(prefix))?;
         let Some(policy) = policy else {
             return Ok(None);
         };
@@ -142,7 +140,7 @@ impl View {
     ) -> io::Result<Vec<(&'a str, u64)>> {
         let mut quotas = Vec::new();
         for prefix in ancestors(repository.as_str()) {
-            let policy: Option<pb::PolicyRecord> = self.message(&keys::policy(prefix))?;
+            let policy = self.get(keys::policy(prefix))?;
             let quota = policy
                 .and_then(|policy| policy.quota_bytes)
                 .filter(|quota| *quota > 0);
@@ -178,7 +176,7 @@ impl View {
             |name: &String| keys::repository_of_bin(name).is_none() && is_under(name, prefix);
         let mut after: Option<String> = None;
         loop {
-            let mut names = self.names(&keys::links(blob), after.as_deref(), LINK_PAGE_SIZE)?;
+            let mut names = self.names(keys::links(blob), after.as_deref(), LINK_PAGE_SIZE)?;
             let is_counted = names.iter().any(counts);
             if is_counted || names.len() < LINK_PAGE_SIZE {
                 return Ok(is_counted);

@@ -9,9 +9,7 @@ use crate::state::query::view::View;
 impl View {
     /// Returns all rules with their names, sorted by name.
     pub(crate) fn replication_rules(&self) -> io::Result<Vec<(String, ReplicationRuleRecord)>> {
-        let records = self
-            .records(keys::REPLICATION_RULES, "replication rule")?
-            .into_iter();
+        let records = self.records(keys::REPLICATION_RULES)?.into_iter();
         let decrypt = |(name, rule): (String, _)| {
             let rule = self.decrypted(keys::REPLICATION_RULES, &name, rule);
             (name, rule)
@@ -20,7 +18,7 @@ impl View {
     }
 
     pub(crate) fn replication_rule(&self, name: &str) -> io::Result<Option<ReplicationRuleRecord>> {
-        let rule = self.message(&keys::replication_rule(name))?;
+        let rule = self.get(keys::replication_rule(name))?;
         Ok(self.decrypted(keys::REPLICATION_RULES, name, rule))
     }
 }

@@ -16,7 +16,7 @@ use crate::model::oci::{Digest, Inspection, RepositoryName};
 use crate::model::policy::{Prefix, Severity, is_under};
 use crate::model::proto::state::v1 as pb;
 use crate::model::scanner::{REPORT_ANNOTATION, Scanner};
-use crate::state::keys;
+use crate::state::keys::{self, PartOf};
 use crate::state::query::view::View;
 
 /// The results of one scanner for one image.
@@ -43,6 +43,8 @@ struct Coverage {
     covers_from: u64,
 }
 
+impl PartOf<pb::ScannerRecord> for Coverage {}
+
 /// A partial `VerdictRecord`, the stored record of an image's scan results.
 #[derive(Message)]
 struct LazyScanResults {
@@ -51,6 +53,8 @@ struct LazyScanResults {
     #[prost(message, repeated, tag = "3")]
     scans: Vec<LazyScan>,
 }
+
+impl PartOf<pb::VerdictRecord> for LazyScanResults {}
 
 /// A [`pb::ScanRecord`] whose findings are still encoded.
 #[derive(Message)]
@@ -108,7 +112,7 @@ impl LazyFindings {
 impl View {
     /// Returns what the blobs of a manifest contain, if a node has recorded it.
     pub(crate) fn inspection(&self, manifest: &Digest) -> io::Result<Option<Inspection>> {
-        let note: Option<pb::NoteInspection> = self.message(&keys::inspection(manifest))?;
+        let note = self.get(keys::inspection(manifest))?;
         Ok(note.map(|note| Inspection {
             config_has_rootfs: note.config_has_rootfs,
             has_archive_layer: note.has_archive_layer,
@@ -122,9 +126,7 @@ impl View {
     /// Returns the signers and scan results of an image, or an empty record.
     #[cfg(test)]
     pub(crate) fn scan_record(&self, digest: &Digest) -> io::Result<pb::VerdictRecord> {
-        Ok(self
-            .message(&keys::scan_results(digest))?
-            .unwrap_or_default())
+        Ok(self.get(keys::scan_results(digest))?.unwrap_or_default())
     }
 
     /// Returns one result for each scanner that covers the repository, ordered by name.
@@ -145,7 +147,9 @@ impl View {
     ) -> io::Result<Vec<ScanResult>> {
         let mut scans = self.scans(digest)?;
         let (mut results, mut covers_from) = (Vec::new(), Vec::new());
-        for (scanner, coverage) in self.records::<Coverage>(keys::SCANNERS, "scanner")? {
+        for (key, value) in self.all(keys::SCANNERS)? {
+            let scanner = String::from_utf8(key[1..].to_vec()).map_err(invalid)?;
+            let coverage: Coverage = keys::SCANNERS.decode_part(value.into_bytes())?;
             if !is_under(repository.as_str(), &coverage.prefix) {
                 continue;
             }
@@ -219,16 +223,14 @@ impl View {
         limit: usize,
     ) -> io::Result<Vec<(RepositoryName, Digest)>> {
         let ranges = match prefix {
-            Prefix::All => vec![keys::REPOSITORY_MANIFESTS.to_vec()],
+            Prefix::All => vec![keys::REPOSITORY_MANIFESTS.key(&[])],
             Prefix::Under(name) => keys::manifests_under(name.as_str()).into(),
         };
         let mut page = Vec::new();
         for range in ranges {
-            let after = cursor
-                .as_deref()
-                .filter(|cursor| *cursor > range.as_slice());
+            let after = cursor.as_deref().filter(|cursor| *cursor > &range[..]);
             if after.is_none_or(|after| after.starts_with(&range)) {
-                page.extend(self.tree.prefix_page(&range, after, limit)?);
+                page.extend(self.page(&range, after, limit)?);
             }
         }
         page.truncate(limit);
@@ -242,11 +244,8 @@ impl View {
 
     /// Returns the stored scans of an image, then its result from cluster version 12, if any.
     fn scans(&self, digest: &Digest) -> io::Result<Vec<LazyScan>> {
-        let encoded = self
-            .tree
-            .get(&keys::scan_results(digest))?
-            .unwrap_or_default();
-        let mut record = LazyScanResults::decode(encoded).map_err(invalid)?;
+        let record = self.get_part(keys::scan_results(digest))?;
+        let mut record: LazyScanResults = record.unwrap_or_default();
         record.scans.extend(record.legacy.map(|found| LazyScan {
             scanner: found.scanner.clone(),
             findings: Some(found),

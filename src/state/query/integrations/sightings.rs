@@ -2,7 +2,7 @@
 
 use std::io;
 
-use crate::db::decode::{decode, invalid};
+use crate::db::decode::invalid;
 use crate::model::oci::{Reference, RepositoryName};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
@@ -25,11 +25,8 @@ impl View {
     /// it lacks an image. The longest wait comes first.
     pub(crate) fn held_back_tags(&self) -> io::Result<Vec<(u64, String)>> {
         let mut found = Vec::new();
-        for (_, value) in self
-            .tree
-            .prefix_page(keys::SIGHTINGS, None, MAX_LISTED_RECORDS)?
-        {
-            let record: pb::SightingsRecord = decode("sightings", &value)?;
+        for (_, value) in self.page(keys::SIGHTINGS, None, MAX_LISTED_RECORDS)? {
+            let record = value.decode()?;
             let repository: RepositoryName = record.repository.parse().map_err(invalid)?;
             if let Ok(Reference::Tag(tag)) = record.reference.parse()
                 && self.tag(&repository, &tag)?.is_some()

@@ -64,7 +64,7 @@ impl View {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> io::Result<Option<pb::RepositoryManifestRecord>> {
-        self.message(&keys::repository_manifest(repository.as_str(), digest))
+        self.get(keys::repository_manifest(repository.as_str(), digest))
     }
 
     /// Returns whether a fetched manifest has all of its blobs and children, recursively. A pushed
@@ -96,7 +96,7 @@ impl View {
         digest: &Digest,
     ) -> io::Result<bool> {
         let indexes = keys::indexes(repository.as_str(), digest);
-        self.tree.has_prefix(&indexes)
+        self.has_any(&indexes)
     }
 
     /// Returns the upstream's images that may be evicted, which excludes those that are protected
@@ -169,11 +169,11 @@ impl View {
         mut visit: impl FnMut(&RepositoryName, Digest, pb::RepositoryManifestRecord) -> io::Result<bool>,
     ) -> io::Result<()> {
         let key_prefix = match prefix {
-            "" => keys::REPOSITORIES.to_vec(),
+            "" => keys::repository(""),
             prefix => keys::repository(&format!("{prefix}/")),
         };
-        for (key, _) in self.tree.all(&key_prefix)? {
-            let name = std::str::from_utf8(&key[keys::REPOSITORIES.len()..]).map_err(invalid)?;
+        for (key, _) in self.all(&key_prefix)? {
+            let name = std::str::from_utf8(&key[1..]).map_err(invalid)?;
             let repository: RepositoryName = name.parse().map_err(invalid)?;
             for (digest, repo_manifest) in self.held_manifests(&repository)? {
                 if !visit(&repository, digest, repo_manifest)? {
@@ -189,6 +189,6 @@ impl View {
         repository: &RepositoryName,
         tag: &Tag,
     ) -> io::Result<Option<pb::TagRecord>> {
-        self.message(&keys::tag(repository.as_str(), tag.as_str()))
+        self.get(keys::tag(repository.as_str(), tag.as_str()))
     }
 }

@@ -6,7 +6,6 @@
 use std::io;
 use std::ops::Range;
 
-use crate::db::decode::decode;
 use crate::model::oci::RepositoryName;
 use crate::model::proto::state::v1 as pb;
 use crate::model::webhook::{Format, Kind, RepositoryInfo, RequestBody, Webhook};
@@ -35,21 +34,19 @@ impl View {
 
     /// Returns the range of stored event numbers.
     pub(crate) fn event_range(&self) -> io::Result<Range<u64>> {
-        let range: Option<pb::EventsRecord> = self.message(keys::EVENT_RANGE)?;
+        let range = self.get(keys::EVENT_RANGE)?;
         Ok(range.map_or(1..1, |range| range.first..range.next))
     }
 
     pub fn event(&self, number: u64) -> io::Result<Option<pb::EventRecord>> {
-        self.message(&keys::event(number))
+        self.get(keys::event(number))
     }
 
     /// Returns a webhook's rejected events, lowest number first. Their count is bounded.
     pub(crate) fn rejected_events(&self, name: &str) -> io::Result<Vec<pb::RejectedEventRecord>> {
         let prefix = keys::rejected_events(name);
-        let page = self.tree.all(&prefix)?;
-        page.iter()
-            .map(|(_, value)| decode("rejected event", value))
-            .collect()
+        let page = self.all(&prefix)?;
+        page.iter().map(|(_, value)| value.decode()).collect()
     }
 
     pub(crate) fn rejected_event(
@@ -57,13 +54,13 @@ impl View {
         name: &str,
         number: u64,
     ) -> io::Result<Option<pb::RejectedEventRecord>> {
-        self.message(&keys::rejected_event(name, number))
+        self.get(keys::rejected_event(name, number))
     }
 
     /// Returns whether this push is waiting for its `pullable` event.
     pub(crate) fn is_tag_pending(&self, push: &pb::EventRecord) -> io::Result<bool> {
         let key = keys::pending_tag(&push.repository, &push.tag);
-        let pending: Option<pb::EventRecord> = self.message(&key)?;
+        let pending = self.get(&key)?;
         Ok(pending.is_some_and(|pending| pending.digest == push.digest))
     }
 
@@ -75,12 +72,8 @@ impl View {
         limit: usize,
     ) -> io::Result<Vec<pb::EventRecord>> {
         let after = after.map(|push| keys::pending_tag(&push.repository, &push.tag));
-        let page = self
-            .tree
-            .prefix_page(keys::PENDING_TAGS, after.as_deref(), limit)?;
-        page.iter()
-            .map(|(_, value)| decode("pending tag", value))
-            .collect()
+        let page = self.page(keys::PENDING_TAGS, after.as_deref(), limit)?;
+        page.iter().map(|(_, value)| value.decode()).collect()
     }
 
     /// Builds the payload of an event, with the current state of its repository. Returns `None` for

@@ -25,7 +25,7 @@ impl View {
     /// Returns the bucket record with this store ID, or an empty one. A store ID is the ID of the
     /// first node that used the bucket.
     pub(crate) fn bucket_record(&self, store: NodeId) -> io::Result<pb::BucketRecord> {
-        Ok(self.message(&keys::bucket(store))?.unwrap_or_default())
+        Ok(self.get(keys::bucket(store))?.unwrap_or_default())
     }
 
     /// Returns a region's bucket URL. Returns `None` if its blobs are on disk or it has not

@@ -8,10 +8,10 @@ use std::io;
 
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, Role};
+use crate::state::json_records::RegionSettings;
 use crate::state::keys;
 use crate::state::machine::members::joining;
 use crate::state::machine::members::node_info::NodeInfo;
-use crate::state::machine::members::region_settings::{ExpectedRegion, RegionSettings};
 use crate::state::query::view::View;
 
 /// Returns whether `region` has a node other than standbys. Only its removal ends that, because a
@@ -39,8 +39,8 @@ impl View {
         let mut survivors = BTreeSet::new();
         for node in self.awaited_nodes()? {
             let key = keys::expected_region(node.region.as_str());
-            let expected: Option<ExpectedRegion> = self.dry_run(|apply| apply.tx.json(&key))?;
-            if expected.is_some_and(|it| it.is_survivor) {
+            let expected = self.get(&key)?;
+            if expected.is_some_and(|expected| expected.is_survivor == Some(true)) {
                 survivors.insert(node.region.to_string());
             }
         }
@@ -85,15 +85,15 @@ impl View {
 
     /// Returns the CA that signs node certificates, or `None` if operators provide their own.
     pub fn ca(&self) -> io::Result<Option<pb::CaRecord>> {
-        Ok(self.decrypted(keys::CA, "", self.message(keys::CA)?))
+        Ok(self.decrypted(keys::CA, "", self.get(keys::CA)?))
     }
 
     pub fn join_token(&self, id: &str) -> io::Result<Option<pb::JoinTokenRecord>> {
-        self.message(&keys::join_token(id))
+        self.get(keys::join_token(id))
     }
 
     pub(crate) fn join_tokens(&self) -> io::Result<Vec<(String, pb::JoinTokenRecord)>> {
-        self.records(keys::JOIN_TOKENS, "join token")
+        self.records(keys::JOIN_TOKENS)
     }
 
     /// Returns whether a token is unused, or was used by a node that has not become a member.
@@ -137,7 +137,7 @@ impl View {
     /// Returns whether certificates from the operator's CA are rejected for `region`, because it
     /// was removed or its join was canceled, and it has not been added since.
     pub(crate) fn is_region_blocked(&self, region: &str) -> io::Result<bool> {
-        if self.tree.get(&keys::blocked_region(region))?.is_none() {
+        if !self.has(keys::blocked_region(region))? {
             return Ok(false);
         }
         let mut nodes = self.nodes()?;
@@ -148,7 +148,7 @@ impl View {
     /// Returns whether a certificate from the operator's CA for `region` can show that another
     /// lineage is running. Giving up a region that a restore left behind does not stop its old nodes.
     pub(crate) fn may_be_rival(&self, region: &str) -> io::Result<bool> {
-        let is_left_behind = self.tree.get(&keys::left_behind(region))?.is_some();
+        let is_left_behind = self.has(keys::left_behind(region))?;
         Ok(is_left_behind || !self.is_region_blocked(region)?)
     }
 

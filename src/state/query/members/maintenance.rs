@@ -7,7 +7,6 @@ use std::io;
 
 use bytes::Bytes;
 
-use crate::db::decode::decode;
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::machine::members::maintenance::is_running;
@@ -42,9 +41,9 @@ impl View {
 
     /// Returns the drill reports, newest first.
     pub fn drills(&self) -> io::Result<Vec<Bytes>> {
-        let stored = self.tree.all(keys::DRILLS)?;
+        let stored = self.all(keys::DRILLS)?;
         let reports = stored.iter().rev().map(|(_, value)| {
-            let record: pb::DrillRecord = decode("drill record", value)?;
+            let record = value.decode()?;
             Ok(record.report)
         });
         reports.collect()
@@ -52,10 +51,10 @@ impl View {
 
     /// Returns the name and latest progress report of each import and export.
     pub fn transfers(&self) -> io::Result<Vec<(String, pb::TransferRecord)>> {
-        let stored = self.tree.all(keys::TRANSFERS)?;
+        let stored = self.all(keys::TRANSFERS)?;
         let transfers = stored.iter().map(|(key, value)| {
-            let name = String::from_utf8_lossy(&key[keys::TRANSFERS.len()..]).into_owned();
-            Ok((name, decode("transfer record", value)?))
+            let name = String::from_utf8_lossy(&key[1..]).into_owned();
+            Ok((name, value.decode()?))
         });
         transfers.collect()
     }

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use std::io;
 
 use crate::model::lineage::{Kinship, Origin, RestoreRecord};
-use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, RegionName, Role};
 use crate::state::keys;
 use crate::state::machine::context::catch_refusal;
@@ -18,9 +17,7 @@ use crate::state::query::view::View;
 
 impl View {
     pub(crate) fn removed_nodes(&self) -> io::Result<Vec<u64>> {
-        let kind = &keys::removed(NodeId(0))[..1];
-        self.tree
-            .scan(kind)
+        self.scan(keys::REMOVED_NODES)
             .map(|pair| Ok(u64::from_be_bytes(*keys::valid(pair?.0.last_chunk())?)))
             .collect()
     }
@@ -31,7 +28,7 @@ impl View {
     }
 
     pub(crate) fn has_foreign_blobs(&self, store: NodeId) -> io::Result<bool> {
-        Ok(self.tree.get(&keys::foreign_store(store))?.is_some())
+        self.has(keys::foreign_store(store))
     }
 
     /// Classifies the node or store that a blob directory or a bucket prefix names as its owner.
@@ -41,10 +38,10 @@ impl View {
             .iter()
             .any(|node| node.id == writer || node.store == writer);
         let restored_at = Origin::of(&self.cluster_record()?.lineage).restored_at;
-        Ok(match self.tree.get(&keys::removed(writer))? {
+        Ok(match self.get(keys::removed(writer))? {
             _ if self.has_foreign_blobs(writer)? => Kinship::Foreign,
             _ if is_member => Kinship::Related,
-            Some(index) if index[..] > restored_at.to_be_bytes()[..] => Kinship::Removed,
+            Some(index) if index > restored_at => Kinship::Removed,
             Some(_) => Kinship::Related,
             None => Kinship::Foreign,
         })
@@ -52,15 +49,15 @@ impl View {
 
     pub fn nodes(&self) -> io::Result<Vec<NodeInfo>> {
         let mut nodes = Vec::new();
-        for (key, value) in self.tree.all(keys::NODES)? {
+        for (key, value) in self.all(keys::NODES)? {
             let (id, _) = keys::valid(keys::take_node(&key[1..]))?;
-            nodes.push(NodeInfo::read(id, &value)?);
+            nodes.push(NodeInfo::of(id, value.decode()?)?);
         }
         Ok(nodes)
     }
 
     pub fn node(&self, id: NodeId) -> io::Result<Option<NodeInfo>> {
-        let record: Option<pb::NodeRecord> = self.message(&keys::node(id))?;
+        let record = self.get(keys::node(id))?;
         record.map(|record| NodeInfo::of(id, record)).transpose()
     }
 
@@ -101,12 +98,12 @@ impl View {
     /// Returns the highest log index that a leader recorded as acknowledged by the node. A node
     /// whose log ends before that index has lost entries, and must stop.
     pub(crate) fn acknowledged(&self, id: NodeId) -> io::Result<u64> {
-        let record: Option<pb::NodeRecord> = self.message(&keys::node(id))?;
+        let record = self.get(keys::node(id))?;
         Ok(record.map_or(0, |record| record.acknowledged))
     }
 
     pub fn is_removed(&self, id: NodeId) -> io::Result<bool> {
-        Ok(self.tree.get(&keys::removed(id))?.is_some())
+        self.has(keys::removed(id))
     }
 
     /// Returns the reason if the state machine would refuse to remove `node` even after its drain.
@@ -121,7 +118,7 @@ impl View {
 
     /// Returns whether the cluster has one member and had others, as after a restore or a recovery.
     pub(crate) fn may_be_restored(&self) -> io::Result<bool> {
-        Ok(self.tree.has_prefix(keys::REMOVED_NODES)? && self.nodes()?.len() == 1)
+        Ok(self.has_any(keys::REMOVED_NODES)? && self.nodes()?.len() == 1)
     }
 
     pub(crate) fn restore_record(&self) -> io::Result<Option<RestoreRecord>> {
@@ -129,13 +126,13 @@ impl View {
             .cluster()?
             .map(|it| Origin::of(&it.lineage).restored_at);
         Ok(self
-            .json::<RestoreRecord>(keys::RESTORE)?
+            .get(keys::RESTORE)?
             .filter(|it| Some(it.index) == index))
     }
 
     /// Returns the kinds of commands at which an earlier lineage halted.
     pub(crate) fn suspect_commands(&self) -> io::Result<Option<BTreeSet<String>>> {
-        self.json(keys::SUSPECT_COMMANDS)
+        self.get(keys::SUSPECT_COMMANDS)
     }
 
     /// Returns the regions that store blobs and are not draining.

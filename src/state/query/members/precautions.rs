@@ -5,9 +5,7 @@ use std::io;
 
 use serde::Serialize;
 
-use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
-use crate::state::machine::integrations::replication_rules::PausedRules;
 use crate::state::machine::members::lineage::is_webhook_paused;
 use crate::state::query::view::View;
 
@@ -34,17 +32,16 @@ impl View {
 
     /// Returns the replication rules that a restore or recovery has paused, and nobody has resumed.
     pub(crate) fn rules_paused_by_restore(&self) -> io::Result<Vec<String>> {
-        let paused = self.dry_run(|apply| apply.tx.json(keys::RULES_PAUSED_BY_RESTORE))?;
-        let Some::<PausedRules>(paused) = paused else {
+        let Some(paused) = self.get(keys::RULES_PAUSED_BY_RESTORE)? else {
             return Ok(Vec::new());
         };
-        let mut rules = self.records(keys::REPLICATION_RULES, "replication rule")?;
+        let mut rules = self.records(keys::REPLICATION_RULES)?;
         rules.retain(|(name, record)| paused.covers(name, record));
         Ok(rules.into_iter().map(|(name, _)| name).collect())
     }
 
     pub(crate) fn paused_webhooks(&self) -> io::Result<Vec<String>> {
-        let mut webhooks = self.records::<pb::WebhookRecord>(keys::WEBHOOKS, "webhook")?;
+        let mut webhooks = self.records(keys::WEBHOOKS)?;
         webhooks.retain(|(_, record)| is_webhook_paused(record));
         Ok(webhooks.into_iter().map(|(name, _)| name).collect())
     }

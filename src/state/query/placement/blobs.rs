@@ -5,7 +5,6 @@
 
 use std::io;
 
-use crate::db::decode::decode;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::policy::ReplicaRequirements;
 use crate::model::proto::state::v1 as pb;
@@ -35,22 +34,22 @@ pub struct Blob {
 
 impl View {
     pub fn blob(&self, digest: &Digest) -> io::Result<Option<Blob>> {
-        match self.message::<pb::BlobRecord>(&keys::blob(digest))? {
+        match self.get(keys::blob(digest))? {
             Some(record) => self.with_holders(digest, &record).map(Some),
             None => Ok(None),
         }
     }
 
     pub(crate) fn blob_size(&self, digest: &Digest) -> io::Result<Option<u64>> {
-        let record = self.message::<pb::BlobRecord>(&keys::blob(digest))?;
+        let record = self.get(keys::blob(digest))?;
         Ok(record.map(|record| record.size))
     }
 
     fn with_holders(&self, digest: &Digest, record: &pb::BlobRecord) -> io::Result<Blob> {
         let prefix = keys::holders(digest);
         let mut holders = Vec::new();
-        for (key, value) in self.tree.all(&prefix)? {
-            let counted = decode::<pb::HolderRecord>("holder record", &value)?.counted;
+        for (key, value) in self.all(&prefix)? {
+            let counted = value.decode()?.counted;
             let (store, _) = keys::valid(keys::take_node(&key[prefix.len()..]))?;
             let node = self.store_owner(store)?;
             holders.push(Holder { node, counted });
@@ -67,11 +66,8 @@ impl View {
     pub fn blobs(&self, after: Option<&Digest>, limit: usize) -> io::Result<Vec<(Digest, Blob)>> {
         let after = after.map(keys::blob);
         let mut blobs = Vec::new();
-        for (key, value) in self
-            .tree
-            .prefix_page(keys::BLOBS, after.as_deref(), limit)?
-        {
-            let record: pb::BlobRecord = decode("blob record", &value)?;
+        for (key, value) in self.page(keys::BLOBS, after.as_deref(), limit)? {
+            let record = value.decode()?;
             let (digest, _) = keys::valid(keys::take_digest(&key[1..]))?;
             let blob = self.with_holders(&digest, &record)?;
             blobs.push((digest, blob));
@@ -94,22 +90,22 @@ impl View {
         let prefix = keys::held_by(store);
         let after = after.map(|after| keys::held(store, after));
         let mut held = Vec::new();
-        for (key, value) in self.tree.prefix_page(&prefix, after.as_deref(), limit)? {
+        for (key, value) in self.page(&prefix, after.as_deref(), limit)? {
             let (digest, _) = keys::valid(keys::take_digest(&key[prefix.len()..]))?;
-            held.push((digest, value.first() == Some(&1)));
+            held.push((digest, value.decode()?));
         }
         Ok(held)
     }
 
     /// Returns whether a manifest of the repository links the blob.
     pub fn is_blob_linked(&self, repository: &RepositoryName, digest: &Digest) -> io::Result<bool> {
-        let key = keys::link(repository.as_str(), digest);
-        Ok(self.tree.get(&key)?.is_some())
+        let key = keys::link(digest, repository.as_str());
+        self.has(&key)
     }
 
     /// Returns the first `limit` repositories that link the blob, including recycle bins.
     pub fn repositories_with(&self, digest: &Digest, limit: usize) -> io::Result<Vec<String>> {
-        self.names(&keys::links(digest), None, limit)
+        self.names(keys::links(digest), None, limit)
     }
 
     /// Returns the log index of the last `DeleteBlob` for this repository and blob, or 0. Local
@@ -119,11 +115,8 @@ impl View {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> io::Result<u64> {
-        let stored = self
-            .tree
-            .get(&keys::unlinked(repository.as_str(), digest))?;
-        Ok(stored
-            .and_then(|bytes| bytes.as_ref().try_into().ok())
-            .map_or(0, u64::from_be_bytes))
+        Ok(self
+            .get(keys::unlinked(repository.as_str(), digest))?
+            .unwrap_or(0))
     }
 }

@@ -6,8 +6,6 @@
 
 use std::io;
 
-use bytes::Bytes;
-
 use crate::db::decode::invalid;
 use crate::model::oci::{RepositoryName, Tag};
 use crate::model::policy;
@@ -36,8 +34,7 @@ pub(crate) struct AckPolicy {
 
 impl View {
     pub(crate) fn frozen_prefixes(&self) -> io::Result<Vec<String>> {
-        self.tree
-            .scan(&keys::frozen(""))
+        self.scan(keys::frozen(""))
             .map(|pair| Ok(String::from_utf8_lossy(&pair?.0[1..]).into_owned()))
             .collect()
     }
@@ -75,7 +72,7 @@ impl View {
         field: fn(pb::PolicyRecord) -> Option<T>,
     ) -> io::Result<Option<T>> {
         for prefix in policy::ancestors(repository.as_str()) {
-            if let Some(value) = self.message(&keys::policy(prefix))?.and_then(field) {
+            if let Some(value) = self.get(keys::policy(prefix))?.and_then(field) {
                 return Ok(Some(value));
             }
         }
@@ -134,13 +131,10 @@ impl View {
 
     /// Returns each prefix that has a policy and its own settings, in byte order.
     pub fn policies(&self) -> io::Result<Vec<(String, Settings)>> {
-        let decode_policy = |(key, value): (Bytes, Bytes)| {
-            let prefix =
-                String::from_utf8(key[keys::POLICIES.len()..].to_vec()).map_err(invalid)?;
-            Ok((prefix, settings(value)?))
-        };
-        let stored = self.tree.all(keys::POLICIES)?;
-        stored.into_iter().map(decode_policy).collect()
+        let stored = self.records(keys::POLICIES)?.into_iter();
+        stored
+            .map(|(prefix, record)| Ok((prefix, settings(record)?)))
+            .collect()
     }
 
     /// Returns the settings of exactly this prefix, without inherited values.
@@ -149,7 +143,7 @@ impl View {
     }
 
     fn settings_of(&self, prefix: &str) -> io::Result<Option<Settings>> {
-        let stored = self.tree.get(&keys::policy(prefix))?;
+        let stored = self.get(keys::policy(prefix))?;
         stored.map(settings).transpose()
     }
 
@@ -200,7 +194,7 @@ impl View {
         self.dry_run(|apply| {
             if let Some((prefix, proposed)) = proposal {
                 let record = pb::PolicyRecord::from(proposed);
-                apply.tx.put_message(keys::policy(prefix.as_str()), &record);
+                apply.tx.put(keys::policy(prefix.as_str()), &record);
             }
             let protection = apply.protection(repository, Deletion::Tag(tag), Cause::Policy)?;
             Ok(protection.map_or(Ok(()), Err))

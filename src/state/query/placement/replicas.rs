@@ -75,7 +75,7 @@ impl View {
     pub fn placements(&self) -> io::Result<Vec<Placement>> {
         let (nodes, mut placements) = (self.nodes()?, Vec::new());
         for kind in [keys::PLACEMENTS, keys::PLACEMENTS_WITHIN] {
-            let rows = self.tree.all(kind)?;
+            let rows = self.all(kind)?;
             placements.append(&mut placements::read(&rows, &nodes)?);
         }
         Ok(placements)

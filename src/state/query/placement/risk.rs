@@ -230,7 +230,7 @@ impl View {
         }
         let mut images = BTreeMap::new();
         for (name, digest) in search.seen {
-            let tags = self.names(&keys::tags_of(&name, &digest), None, limit)?;
+            let tags = self.names(keys::tags_of(&name, &digest), None, limit)?;
             images.insert(format!("{name}@{digest}"), tags);
         }
         Ok(images)

@@ -43,9 +43,7 @@ impl View {
     ) -> io::Result<Vec<UnderReplicatedPush>> {
         let after =
             after.map(|(repository, digest)| keys::under_replicated(repository.as_str(), digest));
-        let page = self
-            .tree
-            .prefix_page(keys::UNDER_REPLICATED, after.as_deref(), limit)?;
+        let page = self.page(keys::UNDER_REPLICATED, after.as_deref(), limit)?;
         if page.is_empty() {
             return Ok(Vec::new());
         }
