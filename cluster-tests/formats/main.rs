@@ -246,6 +246,14 @@ fn types() -> BTreeMap<&'static str, RoundTrip> {
         ScannerStatus CollectionRequest CollectionResponse ScrubRequest ScrubResponse ScrubStatus LostBlob
         Traffic JobStatus StoreStatus StoreOperationStatus Health StorageHealth PeerRoute
         SimulateFaultRequest SimulateFaultResponse BrokenLink SlowLink Savings Rival CertificateStatus
+        FullStatusRequest FullStatusResponse StatusExtras Rollout Condition ServiceReport Expiry Halt Serving
+        DeclaredMembership VolumeFault ReachedAddress UnexplainedErrors TestConnectionsRequest
+        TestConnectionsResponse PeerTest AddressObservation Standing IntroductionRequest JoinCandidate
+        IntroductionResponse JoinAdmission AuditLogRequest AuditScope AuditLogResponse AuditEvent
+        PullRecordsRequest PullRecordsResponse PullRow Puller PullTally RemovedNode PushActivityRequest
+        PushActivityResponse VolumeUseRequest VolumeUseResponse UploadUse UploadOwner
+        PlanEarlyCollectionRequest PlanEarlyCollectionResponse StartEarlyCollectionRequest
+        StartEarlyCollectionResponse
     };
     stored.into_iter().chain(peer_messages).collect()
 }

@@ -9,9 +9,10 @@ use std::io;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::audit::{CANCELED_NOTE, Event, Outcome, PUSH};
-use crate::model::access::Pattern;
+use crate::model::access::{Pattern, PatternInvalid};
 use crate::model::oci::RepositoryName;
 use crate::model::policy::{Settings, ancestors};
+use crate::model::proto::peer::v1 as pb;
 use crate::state::View;
 
 /// Actions whose target is a policy prefix.
@@ -78,6 +79,27 @@ impl AuditScope {
             administers,
             delegations: delegations.collect(),
         }
+    }
+
+    /// Returns the message that carries this scope and its `members` to a peer.
+    pub(super) fn to_message(&self, members: &HashSet<String>) -> pb::AuditScope {
+        pb::AuditScope {
+            administers: self.administers.iter().map(Pattern::to_string).collect(),
+            delegations: self.delegations.clone().into_iter().collect(),
+            members: members.iter().cloned().collect(),
+        }
+    }
+
+    /// Returns the scope and its members.
+    pub(super) fn from_message(
+        message: pb::AuditScope,
+    ) -> Result<(AuditScope, HashSet<String>), PatternInvalid> {
+        let administers = message.administers.iter().map(|text| text.parse());
+        let scope = AuditScope {
+            administers: administers.collect::<Result<_, PatternInvalid>>()?,
+            delegations: message.delegations.into_iter().collect(),
+        };
+        Ok((scope, message.members.into_iter().collect()))
     }
 
     fn is_admin_of(&self, pattern: &Pattern) -> bool {

@@ -18,7 +18,6 @@ use crate::model::topology::NodeId;
 use crate::net::certs::FileError;
 use crate::net::peers::{Identity, PeerError, Peers};
 use crate::state::COMMAND_VERSION;
-use crate::state::keyring::MISSING_KEY_REMEDY;
 use crate::state::machine::version::MIN_SERVING_VERSION;
 use crate::util::backoff::Backoff;
 use crate::util::tasks::Tasks;
@@ -42,17 +41,6 @@ pub enum JoinError {
     Certificate(#[from] FileError),
     #[error("metadata store")]
     Io(#[from] std::io::Error),
-}
-
-impl JoinError {
-    /// Classifies the leader's refusal, which the peer protocol carries only as text.
-    fn from_refusal(reason: String) -> JoinError {
-        if reason.contains(MISSING_KEY_REMEDY) {
-            JoinError::MissingKey(reason)
-        } else {
-            JoinError::Refused(reason)
-        }
-    }
 }
 
 /// Returns `addresses` without this node's own, which a shared join list contains.
@@ -166,10 +154,15 @@ pub async fn join(
                 }) => return Ok(()),
                 Ok(pb::JoinResponse {
                     result: Some(Answer::Refused(reason)),
+                    lacks_secrets_key: true,
+                    ..
+                }) => return Err(JoinError::MissingKey(reason)),
+                Ok(pb::JoinResponse {
+                    result: Some(Answer::Refused(reason)),
                     ..
                 })
                 | Err(PeerError::Refused(_, reason)) => {
-                    return Err(JoinError::from_refusal(reason));
+                    return Err(JoinError::Refused(reason));
                 }
                 Ok(response) => tracing::info!(
                     address,

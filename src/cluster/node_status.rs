@@ -8,7 +8,7 @@ use crate::model::conditions::{Condition, codes, normalize};
 use crate::model::proto::peer::v1::NodeStatusResponse;
 use crate::model::service::{ServiceReport, VolumeFault};
 use crate::model::topology::{NodeId, RegionName};
-use crate::net::peers::extension::StatusExtras;
+use crate::net::peers::reports::StatusExtras;
 use crate::registry::Registry;
 use crate::util::loop_panics::{AfterPanic, PanickedLoop};
 use crate::util::volume::Volume;
@@ -59,7 +59,7 @@ pub fn node_status(
     Ok(status)
 }
 
-/// Returns the fields of this node's status that its protobuf message lacks.
+/// Returns the part of this node's status that only the evaluation of health needs.
 pub(crate) fn status_extras(
     metadata: &Metadata,
     registry: Option<&Registry>,
@@ -113,8 +113,8 @@ fn volume_fault(volume: &Volume) -> Option<VolumeFault> {
     })
 }
 
-/// Shortens the messages until the conditions fit in the header of a status response. A peer that
-/// cannot read that header would report this node as unreachable.
+/// Shortens the messages until the conditions fit in the header from which release 0.8.0 reads
+/// them. A peer that cannot read that header would report this node as unreachable.
 fn fit_in_header(mut conditions: Vec<Condition>) -> Vec<Condition> {
     normalize(&mut conditions);
     let bytes = |it: &Condition| serde_json::json!(it).to_string().len();

@@ -4,9 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 
+use crate::model::wire::Wire;
+
 /// The number of consecutive failed requests after which a node reports an address as failing.
 const MIN_FAILURES: u32 = 3;
-/// The errors for all addresses travel in one header.
+/// Bounds the size of a node's status, which has the errors for all addresses.
 const MAX_ERROR_CHARS: usize = 160;
 
 /// Identifies a URL between nodes, in less space than its text.
@@ -16,6 +18,21 @@ pub(crate) struct AddressKey(u32);
 impl AddressKey {
     pub fn of(url: &str) -> AddressKey {
         AddressKey(crc32fast::hash(url.as_bytes()))
+    }
+}
+
+impl<M, T: Wire<M>> Wire<BTreeMap<u32, M>> for BTreeMap<AddressKey, T> {
+    fn to_wire(self) -> BTreeMap<u32, M> {
+        self.into_iter()
+            .map(|(key, value)| (key.0, value.to_wire()))
+            .collect()
+    }
+
+    fn from_wire(messages: BTreeMap<u32, M>) -> Self {
+        messages
+            .into_iter()
+            .map(|(key, message)| (AddressKey(key), T::from_wire(message)))
+            .collect()
     }
 }
 

@@ -1,4 +1,4 @@
-//! The records of who pulled an image, which nodes exchange as JSON.
+//! The records of who pulled an image, which each node keeps and the admin API merges.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;

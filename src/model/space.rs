@@ -53,7 +53,7 @@ pub struct EarlyPlan {
     pub(crate) counts: Vec<EarlyCount>,
 }
 
-/// The unreferenced blobs that share one decision. Peers exchange it as a JSON array.
+/// The unreferenced blobs that share one decision. Release 0.8.0 exchanges it as a JSON array.
 #[derive(Clone, Debug, Serialize, Deserialize)]
 #[serde(from = "(String, u64, u64)", into = "(String, u64, u64)")]
 pub(crate) struct EarlyCount {

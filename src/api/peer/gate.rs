@@ -24,7 +24,7 @@ use crate::consensus::Metadata;
 use crate::model::topology::{NodeId, RegionName};
 use crate::net::certs::{PeerCertificate, Wire};
 use crate::net::peers::envelope::{Guard, Mismatch};
-use crate::net::peers::{ClusterIdentity, Identity, Peers, envelope};
+use crate::net::peers::{ClusterIdentity, Identity, Peers, envelope, previous_release};
 use crate::state::View;
 use crate::util::traces;
 
@@ -52,6 +52,8 @@ enum Rejection {
     Denied(String),
     /// The caller was removed from the cluster, and may not know it yet.
     Removed(String),
+    /// A recovery excluded the caller, which must stop like a removed node.
+    Excluded(String),
     /// The call cannot be checked now, and may be retried.
     Unavailable(String),
     Io(io::Error),
@@ -157,20 +159,21 @@ impl Gate {
             return Ok(Rejection::Denied(reason));
         };
         let headers = request.headers();
-        let (own, caller) = (self.metadata.standing()?, envelope::standing(headers));
+        let own = self.metadata.standing()?;
+        let claim = envelope::claim(headers).or_else(|| previous_release::claim(headers));
+        let is_claim = claim.is_some();
+        let caller = envelope::standing(headers, claim);
         let is_abandoned =
             own.by_decision(&caller).is_lt() || self.identity.decisions().yielded_to.is_some();
         let is_excluded = match envelope::caller_from_other_lineage(headers, &self.identity) {
             Some(node) => !is_abandoned && view.is_removed(node)?,
             None => false,
         };
-        if (is_excluded || envelope::is_claim(headers))
-            && may_belong_to(view, request.extensions().get(), found)?
-        {
+        if (is_excluded || is_claim) && may_belong_to(view, request.extensions().get(), found)? {
             self.peers.record_rival(&own, caller, is_excluded);
         }
         Ok(if is_excluded {
-            Rejection::Removed(reason)
+            Rejection::Excluded(reason)
         } else {
             Rejection::Denied(reason)
         })
@@ -267,6 +270,16 @@ pub(super) async fn check_caller(
     tonic::Status::unavailable("this node was isolated by a drill").into_http()
 }
 
+/// Returns the gRPC response that makes the caller stop. `kind` is the value of its header.
+fn removal(reason: String, kind: &'static str) -> Response {
+    let mut metadata = tonic::metadata::MetadataMap::new();
+    metadata.insert(
+        envelope::REMOVED_HEADER,
+        tonic::metadata::MetadataValue::from_static(kind),
+    );
+    tonic::Status::with_metadata(tonic::Code::FailedPrecondition, reason, metadata).into_http()
+}
+
 /// Authenticates and runs a call, or rejects it in the caller's protocol (gRPC or plain HTTP).
 async fn authenticate_and_run(gate: Gate, mut request: Request, next: Next) -> Response {
     let is_grpc = request
@@ -287,17 +300,13 @@ async fn authenticate_and_run(gate: Gate, mut request: Request, next: Next) -> R
         Err(Rejection::Unavailable(reason)) if is_grpc => {
             return tonic::Status::unavailable(reason).into_http();
         }
-        Err(Rejection::Removed(reason)) if is_grpc => {
-            let mut metadata = tonic::metadata::MetadataMap::new();
-            metadata.insert(
-                envelope::REMOVED_HEADER,
-                tonic::metadata::MetadataValue::from_static("1"),
-            );
-            let code = tonic::Code::FailedPrecondition;
-            return tonic::Status::with_metadata(code, reason, metadata).into_http();
-        }
+        Err(Rejection::Removed(reason)) if is_grpc => return removal(reason, "1"),
+        Err(Rejection::Excluded(reason)) if is_grpc => return removal(reason, envelope::EXCLUDED),
         Err(
-            Rejection::Unavailable(reason) | Rejection::Denied(reason) | Rejection::Removed(reason),
+            Rejection::Unavailable(reason)
+            | Rejection::Denied(reason)
+            | Rejection::Removed(reason)
+            | Rejection::Excluded(reason),
         ) => reason,
         Err(Rejection::Io(error)) => {
             let error: &dyn std::error::Error = &error;

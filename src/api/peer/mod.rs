@@ -5,8 +5,8 @@
 
 mod blobs;
 mod connection;
-mod extension;
 mod gate;
+mod previous_release;
 mod revocation;
 mod router;
 mod services;

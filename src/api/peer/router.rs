@@ -3,13 +3,14 @@
 use tonic::service::Routes;
 
 use crate::api::peer::gate::Gate;
-use crate::api::peer::{blobs, extension, gate, services, snapshots, tunnels, uploads};
+use crate::api::peer::{blobs, gate, previous_release, services, snapshots, tunnels, uploads};
 use crate::audit::Audit;
 use crate::cluster::repair::Repair;
 use crate::consensus::Metadata;
 use crate::model::proto::peer::v1::blobs_server::BlobsServer;
 use crate::model::proto::peer::v1::cluster_server::ClusterServer;
 use crate::model::proto::peer::v1::drills_server::DrillsServer;
+use crate::model::proto::peer::v1::members_server::MembersServer;
 use crate::model::proto::peer::v1::metadata_server::MetadataServer;
 use crate::model::proto::peer::v1::raft_server::RaftServer;
 use crate::net::peers::Peers;
@@ -52,7 +53,13 @@ pub fn router(
         peers: peers.clone(),
         raft_profile,
     };
+    let members = services::MembersService {
+        metadata: metadata.clone(),
+        registry: registry.clone(),
+        audit: audit.clone(),
+    };
     let mut routes = Routes::new(raft)
+        .add_service(MembersServer::new(members).max_decoding_message_size(MAX_MESSAGE_SIZE))
         .add_service(metadata_service)
         .add_service(DrillsServer::new(drills))
         .add_service(ClusterServer::new(cluster));
@@ -64,14 +71,11 @@ pub fn router(
     let mut router = routes
         .into_axum_router()
         .merge(tunnels::routes(peers))
-        .merge(snapshots::routes(metadata.clone()));
-    if let Some(audit) = audit {
-        router = router.merge(extension::audit_routes(metadata, audit));
-    }
+        .merge(snapshots::routes(metadata.clone()))
+        .merge(previous_release::routes(metadata, registry.clone(), audit));
     if let Some(registry) = registry {
         router = router
             .merge(blobs::routes(registry.clone()))
-            .merge(extension::routes(registry.clone()))
             .merge(uploads::routes(registry));
     }
     router.layer(axum::middleware::from_fn_with_state(

@@ -13,6 +13,7 @@ use crate::consensus;
 use crate::consensus::membership::identity;
 use crate::consensus::{Metadata, Parts, Timing, WriteError};
 use crate::db::kv::Kv;
+use crate::model::lineage::Kinship;
 use crate::model::proto::peer::v1::{AppliedRequest, NodeStatusRequest, StorageHealth};
 use crate::model::proto::state::v1::Probe;
 use crate::model::proto::state::v1::command::Body;
@@ -20,6 +21,7 @@ use crate::model::topology::{NodeId, Role};
 use crate::net::certs::Wire;
 use crate::net::peers::{
     Connector, Identity, LinkFault, PeerError, Peers, TUNNEL_PATH, TUNNEL_PROTOCOL, envelope,
+    previous_release,
 };
 use crate::util::budget::Budget;
 use crate::util::clock::Clock;
@@ -208,6 +210,39 @@ async fn rejects_join_with_taken_region_or_other_profile() {
         other => panic!("{other:?}"),
     }
     duplicate.stop().await;
+    first.stop().await;
+}
+
+#[tokio::test]
+async fn serves_both_encodings_whatever_the_cluster_version() {
+    let first = first().await;
+    let second = start_unjoined_node(&first, "r2", Role::Learner).await;
+    let id = first.identity.node();
+    let address = first.identity.peer_address();
+    let peers = &second.peers;
+    // A node without state does not know the cluster version.
+    assert!(previous_release::may_run(peers));
+    for _encoding in ["JSON", "protobuf"] {
+        let kinship = peers.kinship(address, id, TIMEOUT).await.unwrap();
+        assert_eq!(kinship, Some(Kinship::Related));
+        peers.set_address(id, first.identity.region(), address);
+        let (status, extras) = peers.status_and_extras(id, TIMEOUT).await.unwrap();
+        assert_eq!(status.boot, first.identity.boot());
+        assert!(!extras.service.serves_pulls && extras.service.halt.is_none());
+        let tests = peers.request_connection_check(id, true).await.unwrap();
+        assert!(tests.addresses.is_empty());
+        previous_release::retire(peers);
+    }
+    match peers.push_activity(id, TIMEOUT).await {
+        Err(PeerError::Refused(_, reason)) => assert!(reason.contains("not a member"), "{reason}"),
+        other => panic!("{other:?}"),
+    }
+    second.join(&first).await.unwrap();
+    second.probe().await;
+    // Like a witness, the node has no registry.
+    assert!(peers.push_activity(id, TIMEOUT).await.unwrap().is_empty());
+    assert!(!previous_release::may_run(&first.peers));
+    second.stop().await;
     first.stop().await;
 }
 

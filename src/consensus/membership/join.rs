@@ -24,7 +24,6 @@ use crate::model::proto::state::v1 as pb_state;
 use crate::model::proto::state::v1::Blank;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::{Node, NodeId, Role};
-use crate::state::keyring::MISSING_KEY_REMEDY;
 use crate::state::machine::members::node_info::NodeInfo;
 use crate::util::budget::Budget;
 
@@ -38,6 +37,8 @@ enum JoinError {
     NotLeader,
     /// A permanent refusal. The message tells the operator what to change.
     Refused(String),
+    /// A permanent refusal of a node that cannot decrypt the cluster's secrets.
+    MissingKey(String),
     /// A temporary failure. The node will retry.
     Failed(String),
 }
@@ -69,13 +70,17 @@ impl Admission {
     pub async fn serve_join(self: &Arc<Self>, request: pb::JoinRequest) -> pb::JoinResponse {
         use pb::join_response::Result as Answer;
         let node = NodeId(request.node);
-        let (result, reason) = match self.admit(request).await {
+        let admitted = self.admit(request).await;
+        let lacks_secrets_key = matches!(admitted, Err(JoinError::MissingKey(_)));
+        let (result, reason) = match admitted {
             Ok(()) => (Answer::Joined(Blank {}), String::new()),
             Err(JoinError::NotLeader) => {
                 let leader = not_leader(self.node.other_leader());
                 (Answer::NotLeader(leader), String::new())
             }
-            Err(JoinError::Refused(reason)) => (Answer::Refused(reason), String::new()),
+            Err(JoinError::Refused(reason) | JoinError::MissingKey(reason)) => {
+                (Answer::Refused(reason), String::new())
+            }
             Err(JoinError::Failed(reason)) => {
                 tracing::warn!(%node, why = %reason, "failed to admit a node; the node will retry");
                 (Answer::NotLeader(not_leader(None)), reason)
@@ -84,6 +89,7 @@ impl Admission {
         pb::JoinResponse {
             result: Some(result),
             why: reason,
+            lacks_secrets_key,
         }
     }
 
@@ -224,9 +230,10 @@ impl Admission {
         if let Some(pb_state::EncryptionRecord { key_id, .. }) = encryption
             && !status.secrets_keys.contains(&key_id)
         {
-            return Err(refused(format!(
+            return Err(JoinError::MissingKey(format!(
                 "the cluster's secrets are encrypted with key {key_id}, which the joining node \
-                 lacks; {MISSING_KEY_REMEDY}, and start the node again"
+                 lacks; set secrets.key_file to a copy of the other nodes' key file, and start the \
+                 node again"
             )));
         }
         if has_safe_defaults && !status.unsafe_configuration.is_empty() {

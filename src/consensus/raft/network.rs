@@ -194,16 +194,14 @@ impl Link {
             vote: Some(vote_to_pb(&request.vote)),
             last_log: request.last_log_id.as_ref().map(log_id_to_pb),
             leadership_transfer: transfer_from.is_some(),
+            transfer_from: transfer_from.as_ref().map(vote_to_pb),
         };
         let timeout = option.hard_ttl();
         let pending_vote = (!is_pre_vote).then(|| self.follower.begin_vote_request());
         let response = if is_pre_vote {
             self.peers.pre_vote(self.target, request, timeout).await
         } else {
-            let from = transfer_from.as_ref().map(vote_to_pb);
-            self.peers
-                .request_vote(self.target, request, from, timeout)
-                .await
+            self.peers.vote(self.target, request, timeout).await
         };
         let response = response.map_err(rpc_error)?;
         let vote = response

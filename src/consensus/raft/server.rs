@@ -20,7 +20,7 @@ use crate::consensus::raft::types::{
 };
 use crate::consensus::raft::watch::exit_with_lost_log;
 use crate::model::proto::peer::v1 as pb;
-use crate::model::proto::state::v1::{Blank, LogId as LogIdRecord, Vote as VoteRecord};
+use crate::model::proto::state::v1::{Blank, LogId as LogIdRecord};
 
 pub fn invalid_argument(error: io::Error) -> Status {
     Status::invalid_argument(error.to_string())
@@ -103,12 +103,10 @@ impl RaftServer {
         synced.ok().flatten().as_ref().map(log_id_to_pb)
     }
 
-    /// Handles a vote or pre-vote request. For a leadership transfer, `transfer_from` is the vote of
-    /// the leader that authorized it.
+    /// Handles a vote or pre-vote request.
     pub async fn serve_vote(
         &self,
         request: pb::VoteRequest,
-        transfer_from: Option<VoteRecord>,
         is_pre_vote: bool,
     ) -> Result<pb::VoteResponse, Status> {
         self.node.ensure_running()?;
@@ -116,6 +114,7 @@ impl RaftServer {
         let last_log = request.last_log.as_ref().map(log_id_from_pb);
         let mut vote_request = VoteRequest::<TypeConfig>::new(vote, last_log);
         if request.leadership_transfer {
+            let transfer_from = request.transfer_from.filter(|_| !is_pre_vote);
             vote_request.leadership_transfer_from = transfer_from.as_ref().map(vote_from_pb);
         } else if !self.wait_for_vote_hold().await {
             let metrics = self.node.raft_metrics();

@@ -51,8 +51,9 @@ async fn grants_transfer(term: u64, from: Option<pb::Vote>) -> bool {
         vote: Some(vote(term, CANDIDATE, false)),
         last_log: id,
         leadership_transfer: true,
+        transfer_from: from,
     };
-    let response = server.serve_vote(request, from, false).await.unwrap();
+    let response = server.serve_vote(request, false).await.unwrap();
     stop(metadata, &tasks).await;
     response.granted
 }

@@ -13,6 +13,8 @@ use crate::consensus::node::{KnownLeader, RaftNode};
 use crate::consensus::raft::types::TypeConfig;
 use crate::consensus::read::ReadPath;
 use crate::model::topology::NodeId;
+use crate::net::peers::previous_release;
+use crate::state::machine::version::VERSION_WITH_PROTOBUF_COMMANDS;
 use crate::util::log_writer;
 
 /// Reacts to each change of the Raft metrics, until the node stops.
@@ -24,6 +26,14 @@ pub(crate) async fn watch_raft(node: Arc<RaftNode>, reads: Arc<ReadPath>) {
         let metrics = node.raft_metrics();
         exit_if_raft_failed(&node, &metrics);
         publish_leader(&node);
+        if previous_release::may_run(&node.peers)
+            && matches!(
+                node.view().supports(VERSION_WITH_PROTOBUF_COMMANDS),
+                Ok(true)
+            )
+        {
+            previous_release::retire(&node.peers);
+        }
         if installed.has_changed().unwrap_or(false) {
             installed.mark_unchanged();
             reads.lease().invalidate();

@@ -12,132 +12,287 @@ use crate::health::inputs::StatusInputs;
 use crate::health::types::{ConnectionCheck, ConnectionResult, TestedAddress, TestedConnection};
 use crate::model::addresses::AddressKey;
 use crate::model::topology::NodeId;
-use crate::net::peers::extension::ConnectionTests;
+use crate::net::peers::reports::ConnectionTests;
 use crate::state::query::NodeInfo;
 
-/// The results of a node's tests, or the reason why it has run none.
-type Tested = Result<ConnectionTests, String>;
+/// A node that was asked to run the tests.
+struct Tester {
+    id: NodeId,
+    region: String,
+    /// Its results, or the sentence that says why there are none.
+    tests: Result<ConnectionTests, String>,
+}
 
-const EARLIER_RELEASE: &str = "runs a release without this test";
+/// The result of one test, with the reason unless it passed.
+#[derive(Debug, PartialEq)]
+enum Outcome {
+    Passed,
+    Failed(String),
+    NotTested(String),
+}
+
+impl Outcome {
+    fn into_fields(self) -> (ConnectionResult, Option<String>) {
+        match self {
+            Outcome::Passed => (ConnectionResult::Passed, None),
+            Outcome::Failed(reason) => (ConnectionResult::Failed, Some(reason)),
+            Outcome::NotTested(reason) => (ConnectionResult::NotTested, Some(reason)),
+        }
+    }
+}
 
 impl Sources {
     /// Runs the tests of the connections between the nodes now. The nodes also keep the results for
     /// their status.
     pub async fn check_connections(&self) -> io::Result<ConnectionCheck> {
-        self.check(None).await
+        let testers = self.run_tests(false).await?;
+        Ok(ConnectionCheck {
+            connections: list_connections(&testers),
+            addresses: Vec::new(),
+        })
     }
 
     /// Like [`Self::check_connections`], and also tests the regions' registry addresses.
     pub async fn check_connections_and_addresses(&self) -> io::Result<ConnectionCheck> {
         let inputs = Box::pin(gather(self, false)).await?;
-        self.check(Some(&inputs)).await
-    }
-
-    /// Tests the addresses too if there are `inputs` to list them.
-    async fn check(&self, inputs: Option<&StatusInputs>) -> io::Result<ConnectionCheck> {
-        let mut nodes = self.metadata.view().nodes()?;
-        nodes.sort_by(|a, b| a.region.cmp(&b.region));
-        let tests = nodes
-            .iter()
-            .map(|it| self.test_from(it.id, inputs.is_some()));
-        let results = join_all(tests).await;
-        let all = || nodes.iter().zip(&results);
-        let connections = all().flat_map(|from| {
-            let others = all().filter(move |(to, _)| to.id != from.0.id);
-            others.map(move |to| describe(from, to))
-        });
-        let mut addresses = Vec::new();
-        if let Some(inputs) = inputs {
-            for address in inputs.regional_addresses() {
-                let observers = inputs.observers_of(address.region);
-                let observers =
-                    all().filter(|(node, _)| observers.iter().any(|it| it.id == node.id));
-                addresses.extend(observers.map(|from| describe_address(from, &address)));
-            }
-        }
+        let testers = self.run_tests(true).await?;
         Ok(ConnectionCheck {
-            connections: connections.collect(),
-            addresses,
+            connections: list_connections(&testers),
+            addresses: list_addresses(&testers, &inputs),
         })
     }
 
-    async fn test_from(&self, node: NodeId, tests_addresses: bool) -> Tested {
+    /// Runs the tests on all nodes concurrently, and returns the nodes in the order of their regions.
+    async fn run_tests(&self, tests_addresses: bool) -> io::Result<Vec<Tester>> {
+        let mut nodes = self.metadata.view().nodes()?;
+        nodes.sort_by(|a, b| a.region.cmp(&b.region));
+        let testers = nodes
+            .iter()
+            .map(|node| self.run_tests_on(node, tests_addresses));
+        Ok(join_all(testers).await)
+    }
+
+    async fn run_tests_on(&self, node: &NodeInfo, tests_addresses: bool) -> Tester {
         let peers = &self.peers;
-        if node == peers.identity().node() {
-            return Ok(peers.test_connections_now(tests_addresses).await);
-        }
-        if !peers.may_be_reachable(node) {
-            return Err("is unreachable".to_owned());
-        }
-        match peers.request_connection_check(node, tests_addresses).await {
-            Ok(tests) if tests.tested.is_some() => Ok(tests),
-            Ok(_) => Err(EARLIER_RELEASE.to_owned()),
-            Err(error) => Err(format!("did not return its results: {error}")),
+        let region = node.region.to_string();
+        let tests = if node.id == peers.identity().node() {
+            Ok(peers.test_connections_now(tests_addresses).await)
+        } else if peers.may_be_reachable(node.id) {
+            let response = peers
+                .request_connection_check(node.id, tests_addresses)
+                .await;
+            response.map_err(|error| format!("{region} did not return its results: {error}"))
+        } else {
+            Err(format!("{region} is unreachable"))
+        };
+        Tester {
+            id: node.id,
+            region,
+            tests,
         }
     }
 }
 
-fn describe_address((from, tested): (&NodeInfo, &Tested), address: &Address) -> TestedAddress {
-    let (from, to) = (from.region.to_string(), address.region.to_owned());
-    let not_tested = |reason: String| (ConnectionResult::NotTested, Some(reason));
-    let observed = tested.as_ref().map(|it| it.addresses.as_ref());
-    let (result, reason) = match (address.skipped, observed) {
-        (Some(Skipped::Exempt), _) => {
-            not_tested(format!("{to} sets registry.check_addresses = false"))
+/// Returns a row for each ordered pair of nodes.
+fn list_connections(testers: &[Tester]) -> Vec<TestedConnection> {
+    let mut rows = Vec::new();
+    for from in testers {
+        for to in testers.iter().filter(|to| to.id != from.id) {
+            let (result, reason) = from.connection_outcome(to).into_fields();
+            rows.push(TestedConnection {
+                from: from.region.clone(),
+                to: to.region.clone(),
+                result,
+                reason,
+                is_certificate_rejected: from.is_certificate_rejected(to),
+            });
         }
-        (Some(Skipped::OutOfService), _) => not_tested(format!("{to} is out of service")),
-        (Some(Skipped::TooMany), _) => not_tested(format!("{to} has too many addresses")),
-        (None, Err(reason)) => not_tested(format!("{from} {reason}")),
-        (None, Ok(None)) => not_tested(format!("{from} {EARLIER_RELEASE}")),
-        (None, Ok(Some(observed))) => match observed.get(&AddressKey::of(address.url)) {
-            None => not_tested(format!("{from} has yet to learn this address; try again")),
-            Some(it) => match it.problem.clone() {
-                None => (ConnectionResult::Passed, None),
-                Some(error) if it.failures > 0 => (ConnectionResult::Failed, Some(error)),
-                Some(problem) if it.has_worked => not_tested(problem),
-                Some(problem) => not_tested(format!("it has never worked from {from}: {problem}")),
-            },
-        },
+    }
+    rows
+}
+
+/// Returns a row for each registry address and each node that checks it.
+fn list_addresses(testers: &[Tester], inputs: &StatusInputs) -> Vec<TestedAddress> {
+    let mut rows = Vec::new();
+    for address in inputs.regional_addresses() {
+        let observers = inputs.observers_of(address.region);
+        let is_observer = |tester: &&Tester| observers.iter().any(|node| node.id == tester.id);
+        for from in testers.iter().filter(is_observer) {
+            let outcome = match skip_reason(&address) {
+                Some(reason) => Outcome::NotTested(reason),
+                None => from.address_outcome(address.url),
+            };
+            let (result, reason) = outcome.into_fields();
+            rows.push(TestedAddress {
+                from: from.region.clone(),
+                to: address.region.to_owned(),
+                url: address.url.to_owned(),
+                result,
+                reason,
+            });
+        }
+    }
+    rows
+}
+
+fn skip_reason(address: &Address) -> Option<String> {
+    let predicate = match address.skipped? {
+        Skipped::Exempt => "sets registry.check_addresses = false",
+        Skipped::OutOfService => "is out of service",
+        Skipped::TooMany => "has too many addresses",
     };
-    TestedAddress {
-        from,
-        to,
-        url: address.url.to_owned(),
-        result,
-        reason,
+    Some(format!("{} {predicate}", address.region))
+}
+
+impl Tester {
+    fn connection_outcome(&self, peer: &Tester) -> Outcome {
+        let tests = match &self.tests {
+            Ok(tests) => tests,
+            Err(reason) => return Outcome::NotTested(reason.clone()),
+        };
+        let from = &self.region;
+        let to = &peer.region;
+        match tests.peers.get(&peer.id.0) {
+            Some(test) => test.error.clone().map_or(Outcome::Passed, Outcome::Failed),
+            // The peer has returned its own results, so it is running.
+            None if peer.tests.is_ok() => {
+                Outcome::Failed(format!("{to} is running, but {from} cannot reach it"))
+            }
+            None => Outcome::NotTested(format!("{to} is unreachable from {from}")),
+        }
+    }
+
+    fn is_certificate_rejected(&self, peer: &Tester) -> bool {
+        let test = self
+            .tests
+            .as_ref()
+            .ok()
+            .and_then(|tests| tests.peers.get(&peer.id.0));
+        test.is_some_and(|test| test.is_certificate_rejected)
+    }
+
+    fn address_outcome(&self, url: &str) -> Outcome {
+        let tests = match &self.tests {
+            Ok(tests) => tests,
+            Err(reason) => return Outcome::NotTested(reason.clone()),
+        };
+        let from = &self.region;
+        let Some(observation) = tests.addresses.get(&AddressKey::of(url)) else {
+            return Outcome::NotTested(format!("{from} has yet to learn this address; try again"));
+        };
+        let Some(problem) = observation.problem.clone() else {
+            return Outcome::Passed;
+        };
+        if observation.failures > 0 {
+            Outcome::Failed(problem)
+        } else if observation.has_worked {
+            Outcome::NotTested(problem)
+        } else {
+            Outcome::NotTested(format!("it has never worked from {from}: {problem}"))
+        }
     }
 }
 
-fn describe(
-    (from, tested): (&NodeInfo, &Tested),
-    (to, reverse): (&NodeInfo, &Tested),
-) -> TestedConnection {
-    let (from, id, to) = (from.region.to_string(), to.id.0, to.region.to_string());
-    let found = tested
-        .as_ref()
-        .map(|it| it.tested.iter().flatten().find(|(peer, _)| *peer == id));
-    let (result, reason) = match found {
-        Ok(Some((_, None))) => (ConnectionResult::Passed, None),
-        Ok(Some((_, error))) => (ConnectionResult::Failed, error.clone()),
-        // The destination has returned its own results, so it is running.
-        Ok(None) if reverse.is_ok() => (
-            ConnectionResult::Failed,
-            Some(format!("{to} is running, but {from} cannot reach it")),
-        ),
-        Ok(None) => (
-            ConnectionResult::NotTested,
-            Some(format!("{to} is unreachable from {from}")),
-        ),
-        Err(reason) => (
-            ConnectionResult::NotTested,
-            Some(format!("{from} {reason}")),
-        ),
-    };
-    TestedConnection {
-        is_certificate_rejected: tested.as_ref().is_ok_and(|it| it.rejected.contains(&id)),
-        from,
-        to,
-        result,
-        reason,
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::addresses::{Attempt, Observation};
+    use crate::net::peers::reports::PeerTest;
+
+    fn tester(id: u64, tests: Result<ConnectionTests, String>) -> Tester {
+        Tester {
+            id: NodeId(id),
+            region: format!("r{id}"),
+            tests,
+        }
+    }
+
+    #[test]
+    fn untested_peer_fails_only_if_it_is_running() {
+        let results = |peer: u64, test: PeerTest| {
+            Ok(ConnectionTests {
+                peers: [(peer, test)].into(),
+                ..ConnectionTests::default()
+            })
+        };
+        let rejected = PeerTest {
+            error: Some("expired".to_owned()),
+            is_certificate_rejected: true,
+        };
+        let rows = list_connections(&[
+            tester(1, results(2, rejected)),
+            tester(2, results(3, PeerTest::default())),
+            tester(3, Err("r3 is unreachable".to_owned())),
+        ]);
+        let outcomes = rows.iter().map(|row| {
+            (
+                row.result,
+                row.reason.as_deref(),
+                row.is_certificate_rejected,
+            )
+        });
+        let expected = [
+            (ConnectionResult::Failed, Some("expired"), true),
+            (
+                ConnectionResult::NotTested,
+                Some("r3 is unreachable from r1"),
+                false,
+            ),
+            (
+                ConnectionResult::Failed,
+                Some("r1 is running, but r2 cannot reach it"),
+                false,
+            ),
+            (ConnectionResult::Passed, None, false),
+            (
+                ConnectionResult::NotTested,
+                Some("r3 is unreachable"),
+                false,
+            ),
+            (
+                ConnectionResult::NotTested,
+                Some("r3 is unreachable"),
+                false,
+            ),
+        ];
+        assert_eq!(Vec::from_iter(outcomes), expected);
+    }
+
+    #[test]
+    fn address_fails_only_if_it_has_worked() {
+        let outcome = |attempts: &[Attempt], url: &str| {
+            let mut observation = Observation::default();
+            for attempt in attempts {
+                observation.record(attempt.clone());
+            }
+            let tests = ConnectionTests {
+                addresses: [(AddressKey::of("https://r2"), observation)].into(),
+                ..ConnectionTests::default()
+            };
+            tester(1, Ok(tests)).address_outcome(url)
+        };
+        let refused = || Attempt::Failed("refused".to_owned());
+        let not_tested = |reason: &str| Outcome::NotTested(reason.to_owned());
+        for (attempts, expected) in [
+            (vec![Attempt::Reached], Outcome::Passed),
+            (
+                vec![Attempt::Reached, refused()],
+                Outcome::Failed("refused".to_owned()),
+            ),
+            (
+                vec![Attempt::Reached, Attempt::LedTo("r3".to_owned())],
+                not_tested("it leads to region r3"),
+            ),
+            (
+                vec![refused()],
+                not_tested("it has never worked from r1: refused"),
+            ),
+        ] {
+            assert_eq!(outcome(&attempts, "https://r2"), expected);
+        }
+        assert_eq!(
+            outcome(&[], "https://new"),
+            not_tested("r1 has yet to learn this address; try again")
+        );
     }
 }

@@ -12,7 +12,7 @@ use tokio::time::Instant;
 use crate::model::proto::peer::v1::NodeStatusResponse;
 use crate::model::topology::NodeId;
 use crate::net::peers::Peers;
-use crate::net::peers::extension::StatusExtras;
+use crate::net::peers::reports::StatusExtras;
 
 const STATUS_TIMEOUT: Duration = Duration::from_secs(1);
 /// Bounds the age of the figures that no condition covers, such as round trips.

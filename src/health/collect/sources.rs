@@ -11,7 +11,7 @@ use crate::health::collect::peer_reports::PeerReports;
 use crate::health::statuses::NodeStatuses;
 use crate::model::topology::NodeId;
 use crate::net::peers::Peers;
-use crate::net::peers::extension::StatusExtras;
+use crate::net::peers::reports::StatusExtras;
 use crate::registry::Registry;
 use crate::util::tasks::Tasks;
 

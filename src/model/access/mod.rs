@@ -24,6 +24,7 @@ pub(crate) use ldap_name::{canonical_dn, fold_ldap_value};
 pub use name::AccountName;
 pub(crate) use name::{GroupName, ProviderName};
 pub use pattern::Pattern;
+pub(crate) use pattern::PatternInvalid;
 pub use principal::{CredentialId, Principal, Who};
 pub(crate) use provider::{Provider, is_secure_url};
 pub(crate) use rights::has_expired;

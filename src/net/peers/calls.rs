@@ -20,15 +20,16 @@ use crate::model::proto::peer::v1::cluster_client::ClusterClient;
 use crate::model::proto::peer::v1::drills_client::DrillsClient;
 use crate::model::proto::peer::v1::metadata_client::MetadataClient;
 use crate::model::proto::peer::v1::raft_client::RaftClient;
-use crate::model::proto::state::v1::Vote;
 use crate::model::topology::NodeId;
+use crate::model::wire::Wire;
 use crate::net::certs::{JoinToken, rejection_reason};
 use crate::net::peers::client::Peers;
 use crate::net::peers::dial::Path;
 use crate::net::peers::envelope;
 use crate::net::peers::error::PeerError;
-use crate::net::peers::extension::{Extras, PingExtras, StatusExtras, StatusQuery};
 use crate::net::peers::health::fingerprint;
+use crate::net::peers::previous_release;
+use crate::net::peers::reports::StatusExtras;
 use crate::net::peers::route::{Channel, Route};
 use crate::util::tls_failure::Rejection;
 
@@ -59,7 +60,6 @@ macro_rules! calls {
 
 impl Peers {
     calls! {
-        vote: RaftClient, Votes, VoteRequest -> VoteResponse;
         pre_vote: RaftClient, Votes, VoteRequest -> VoteResponse;
         transfer_leader: RaftClient, Votes, TransferLeaderRequest -> TransferLeaderResponse;
         propose: MetadataClient, Calls, ProposeRequest -> ProposeResponse;
@@ -68,6 +68,9 @@ impl Peers {
         // Waits until the node has applied entries past a given index.
         applied: MetadataClient, Calls, AppliedRequest -> AppliedResponse;
         node_status: MetadataClient, Calls, NodeStatusRequest -> NodeStatusResponse;
+        full_status: MetadataClient, Calls, FullStatusRequest -> FullStatusResponse;
+        // Uses a connection that the pings keep open, because a new one may fail.
+        test_connections: MetadataClient, Calls, TestConnectionsRequest -> TestConnectionsResponse;
         // Returns the node's receipts: promises that it has synced blobs and will keep them.
         receipts: BlobsClient, Calls, ReceiptsRequest -> ReceiptsResponse;
         // Returns whether the node has blobs, and whether a repository may read them.
@@ -100,52 +103,33 @@ impl Peers {
         vouched: BlobsClient, Calls, VouchedRequest -> VouchedResponse;
     }
 
-    /// Requests a node's status, with the fields that its protobuf message lacks.
+    /// Requests a node's status, with the facts that the evaluation of health needs.
     pub(crate) async fn status_and_extras(
         &self,
         to: NodeId,
         timeout: Duration,
     ) -> Result<(pb::NodeStatusResponse, StatusExtras), PeerError> {
-        let query = StatusQuery {
-            reads_conditions: true,
-            ..StatusQuery::default()
-        };
-        self.query_status(to, query, timeout).await
+        if previous_release::may_run(self) {
+            return previous_release::status_and_extras(self, to, timeout).await;
+        }
+        let response = self
+            .full_status(to, pb::FullStatusRequest {}, timeout)
+            .await?;
+        Ok((
+            response.status.unwrap_or_default(),
+            Wire::from_wire(response.extras),
+        ))
     }
 
-    /// Requests a node's status, and reads the extras that `query` selects.
-    pub(super) async fn query_status<E: Extras + Send>(
-        &self,
-        to: NodeId,
-        query: StatusQuery,
-        timeout: Duration,
-    ) -> Result<(pb::NodeStatusResponse, E), PeerError> {
-        let mut client = MetadataClient::new(self.channel(to, Channel::Calls)?)
-            .max_decoding_message_size(MAX_MESSAGE_SIZE);
-        let mut request = self.request(Some(to), pb::NodeStatusRequest {});
-        query.add_to(request.metadata_mut());
-        let call = async move {
-            let response = client.node_status(request).await?;
-            let extras = E::of(response.metadata());
-            Ok(response.map(|status| (status, extras)))
-        };
-        self.await_response(to, timeout, call).boxed().await
-    }
-
-    /// Requests a vote. For a leadership transfer, `transfer_from` is the vote of the leader that
-    /// authorized it.
-    pub(crate) async fn request_vote(
+    pub(crate) async fn vote(
         &self,
         to: NodeId,
         request: pb::VoteRequest,
-        transfer_from: Option<Vote>,
         timeout: Duration,
     ) -> Result<pb::VoteResponse, PeerError> {
         let mut client = RaftClient::new(self.channel(to, Channel::Votes)?);
         let mut request = self.request(Some(to), request);
-        if let Some(from) = transfer_from {
-            envelope::set_transfer_from(request.metadata_mut(), from);
-        }
+        previous_release::add_to_vote_request(self, &mut request);
         self.await_response(to, timeout, client.vote(request)).await
     }
 
@@ -221,30 +205,26 @@ impl Peers {
         timeout: Duration,
     ) -> Result<pb::HelloResponse, PeerError> {
         let mut client = ClusterClient::new(self.channel(to, channel)?);
-        let mut request = self.request(Some(to), pb::HelloRequest {});
         let known = self.link(to, |link| link.health.clone()).flatten();
-        if let Some(value) = known
-            .as_ref()
-            .and_then(|health| fingerprint(health).parse().ok())
-        {
-            request
-                .metadata_mut()
-                .insert(envelope::KNOWN_HEALTH_HEADER, value);
-        }
+        let ping = pb::HelloRequest {
+            known_health: known.as_ref().map(fingerprint).unwrap_or_default(),
+            blob_writer: None,
+        };
+        let mut request = self.request(Some(to), ping);
+        previous_release::add_to_hello_request(self, &mut request);
         let mut rejection = None;
         let call = async {
             let response = client.hello(request).await;
-            let response = response.inspect_err(|status| rejection = Rejection::of(status))?;
-            let extras = PingExtras::of(response.metadata());
-            Ok(response.map(|hello| (hello, extras)))
+            let response = response.map(previous_release::read_hello_response);
+            response.inspect_err(|status| rejection = Rejection::of(status))
         };
         let response = self.await_response(to, timeout, call).await;
         if channel == Channel::Calls {
             let has_date_error = rejection == Some(Rejection::Dates);
             self.update_link(to, |link| link.has_date_error = has_date_error);
         }
-        let (mut hello, PingExtras { digest }) = response?;
-        self.update_link(to, |link| link.digest = digest);
+        let mut hello = response?;
+        self.update_link(to, |link| link.digest = hello.conditions_digest);
         // Every release names its profile in a full response.
         if hello.raft_profile.is_empty() {
             hello.health = hello.health.or(known);
@@ -261,7 +241,7 @@ impl Peers {
         rejection: &mut Option<Rejection>,
     ) -> Result<pb::HelloResponse, PeerError> {
         let mut client = ClusterClient::new(connection);
-        let request = self.request(Some(to), pb::HelloRequest {});
+        let request = self.request(Some(to), pb::HelloRequest::default());
         let call = async {
             let response = client.hello(request).await;
             response.inspect_err(|status| *rejection = Rejection::of(status))
@@ -276,7 +256,7 @@ impl Peers {
         timeout: Duration,
     ) -> Result<pb::HelloResponse, PeerError> {
         let mut client = ClusterClient::new(self.open(address)?);
-        let request = self.request(None, pb::HelloRequest {});
+        let request = self.request(None, pb::HelloRequest::default());
         self.await_response(NodeId(0), timeout, client.hello(request))
             .await
     }
@@ -301,12 +281,13 @@ impl Peers {
             return;
         };
         let mut client = ClusterClient::new(connection);
-        let mut request = self.request(None, pb::HelloRequest {});
-        add_headers(&mut request, envelope::claim_headers(own));
+        let mut request = self.request(None, pb::HelloRequest::default());
+        envelope::add_claim(request.metadata_mut(), own);
+        previous_release::add_claim(request.metadata_mut(), own);
         let _ = tokio::time::timeout(CLAIM_TIMEOUT, client.hello(request)).await;
     }
 
-    /// Asks the member at `address` about `writer`. A release before 0.5.0 gives no answer.
+    /// Asks the member at `address` how `writer` is related to its cluster.
     pub(crate) async fn kinship(
         &self,
         address: &str,
@@ -314,17 +295,18 @@ impl Peers {
         timeout: Duration,
     ) -> Result<Option<Kinship>, PeerError> {
         let mut client = ClusterClient::new(self.open(address)?);
-        let mut request = self.request(None, pb::HelloRequest {});
-        request
-            .metadata_mut()
-            .insert(envelope::KINSHIP_HEADER, writer.0.into());
-        let call = async move {
-            let response = client.hello(request).await?;
-            let json = response.metadata().get(envelope::KINSHIP_HEADER);
-            let kinship = json.and_then(|json| serde_json::from_slice(json.as_bytes()).ok());
-            Ok(response.map(|_| kinship))
+        let hello = pb::HelloRequest {
+            known_health: String::new(),
+            blob_writer: Some(writer.0),
         };
-        self.await_response(NodeId(0), timeout, call).await
+        let mut request = self.request(None, hello);
+        previous_release::add_to_hello_request(self, &mut request);
+        let call = async move {
+            let response = client.hello(request).await;
+            response.map(previous_release::read_hello_response)
+        };
+        let response = self.await_response(NodeId(0), timeout, call).await?;
+        Ok(response.kinship.map(Kinship::from_wire))
     }
 
     /// Asks the member at `address` to add this node to the cluster.
@@ -348,6 +330,7 @@ impl Peers {
         let request = self.request(None, join);
         self.await_response(NodeId(0), timeout, client.join(request))
             .await
+            .map(previous_release::read_join_response)
     }
 
     /// Requests a certificate from the member at `address`. The call authenticates with the join
@@ -367,7 +350,7 @@ impl Peers {
     }
 
     /// Awaits `call` until it times out or a drill isolates this node, and classifies any error.
-    async fn await_response<T>(
+    pub(super) async fn await_response<T>(
         &self,
         to: NodeId,
         timeout: Duration,
@@ -384,9 +367,9 @@ impl Peers {
         match result {
             Ok(Ok(response)) => Ok(response.into_inner()),
             Ok(Err(status)) => {
-                if status.metadata().contains_key(envelope::REMOVED_HEADER) {
-                    // Every release words this rejection the same way.
-                    let is_excluded = status.message().starts_with("lineage mismatch");
+                if let Some(removal) = status.metadata().get(envelope::REMOVED_HEADER) {
+                    let is_excluded =
+                        *removal == envelope::EXCLUDED || previous_release::is_exclusion(&status);
                     self.inner
                         .claims
                         .is_excluded
@@ -403,14 +386,14 @@ impl Peers {
     }
 
     /// Wraps `message` in a request that carries this node's identity headers.
-    fn request<T>(&self, to: Option<NodeId>, message: T) -> tonic::Request<T> {
+    pub(super) fn request<T>(&self, to: Option<NodeId>, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
         add_headers(&mut request, envelope::headers(self.identity(), to));
         request
     }
 
     /// Returns a connection to a node on its current route.
-    fn channel(
+    pub(super) fn channel(
         &self,
         to: NodeId,
         channel: Channel,

@@ -50,6 +50,8 @@ pub(super) struct Inner {
     pub new_address_confirmed: AtomicBool,
     pub claims: Claims,
     pub address_checks: AddressChecks,
+    /// Set once the cluster version excludes nodes of the previous release.
+    pub is_upgraded: AtomicBool,
 }
 
 impl Peers {

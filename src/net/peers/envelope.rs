@@ -7,7 +7,7 @@
 //! history, and changes when the cluster is restored or recovered. The boot number increases with
 //! each start of a node, which exposes an earlier process or a clone that is still running.
 //!
-//! Add no headers here. New data goes through `extension.rs`.
+//! Add no headers here. New data is a field in `proto/peer.proto`.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -15,12 +15,12 @@ use std::sync::Mutex;
 use http::{HeaderMap, HeaderName, HeaderValue};
 use prost::Message;
 use secrecy::ExposeSecret;
-use tonic::Status;
 use tonic::metadata::{MetadataMap, MetadataValue};
 
 use crate::model::lineage::Standing;
-use crate::model::proto::state::v1::Vote;
+use crate::model::proto::peer::v1 as pb;
 use crate::model::topology::NodeId;
+use crate::model::wire::Wire;
 use crate::net::certs::JoinToken;
 use crate::net::peers::identity::{AdvertisedAddress, Identity};
 use crate::util::locks::Locked;
@@ -43,20 +43,15 @@ const REQUEST_HEADER: HeaderName = HeaderName::from_static("roadstead-request");
 const TOKEN_HEADER: HeaderName = HeaderName::from_static("roadstead-join-token");
 const SECRET_HEADER: HeaderName = HeaderName::from_static("roadstead-join-secret");
 const REGION_HEADER: HeaderName = HeaderName::from_static("roadstead-join-region");
-/// States that the caller's cluster lists the called address. The value is whether it has a quorum.
-const CLAIM_HEADER: HeaderName = HeaderName::from_static("roadstead-claim");
-/// In a claim, the caller's [`Standing`] as JSON. Release 0.4.0 sends none.
-const STANDING_HEADER: HeaderName = HeaderName::from_static("roadstead-standing");
+/// States that the caller's cluster lists the called address. The value is the caller's encoded
+/// [`Standing`]. It is a header, because a call from another lineage is rejected undecoded.
+const CLAIM_HEADER: &str = "roadstead-claim-bin";
 /// The caller's count of reinstatements, unless it is 0.
 const REINSTATED_HEADER: HeaderName = HeaderName::from_static("roadstead-reinstated");
-/// In a `Hello`, the ID of a blob store's last writer. In the response, its `Kinship` as JSON.
-pub(crate) const KINSHIP_HEADER: &str = "roadstead-kinship";
-/// In a ping, the fingerprint of the health report that the caller already has.
-pub(crate) const KNOWN_HEALTH_HEADER: &str = "roadstead-known-health";
-/// In a vote request for a leadership transfer, the encoded vote of the leader that authorized it.
-const TRANSFER_FROM_HEADER: &str = "roadstead-transfer-from-bin";
 /// Response header that tells the caller that it was removed from the cluster.
 pub(crate) const REMOVED_HEADER: &str = "roadstead-removed";
+/// The value of [`REMOVED_HEADER`] if a recovery excluded the caller. Otherwise, it is `1`.
+pub(crate) const EXCLUDED: &str = "excluded";
 
 /// The reason why a call's identity headers were rejected. `found` is the value that the caller
 /// sent, and `me` is this node's own.
@@ -83,25 +78,6 @@ pub enum Mismatch {
     Boot { node: NodeId, boot: u64 },
     #[error("this node does not belong to a cluster yet")]
     NotYet,
-}
-
-/// Adds the vote of the leader that authorized a leadership transfer to a vote request.
-pub(super) fn set_transfer_from(headers: &mut MetadataMap, from: Vote) {
-    let value = MetadataValue::from_bytes(&from.encode_to_vec());
-    headers.insert_bin(TRANSFER_FROM_HEADER, value);
-}
-
-/// Returns the vote that [`set_transfer_from`] added, if any.
-pub(crate) fn transfer_from(headers: &MetadataMap) -> Result<Option<Vote>, Status> {
-    let Some(value) = headers.get_bin(TRANSFER_FROM_HEADER) else {
-        return Ok(None);
-    };
-    let vote = value
-        .to_bytes()
-        .ok()
-        .and_then(|bytes| Vote::decode(bytes).ok());
-    let invalid = || Status::invalid_argument(format!("invalid {TRANSFER_FROM_HEADER} header"));
-    vote.map(Some).ok_or_else(invalid)
 }
 
 /// Returns the identity headers for a call. `target` is `None` if only the address is known.
@@ -177,15 +153,19 @@ pub(crate) fn advertised_address(headers: &HeaderMap) -> Option<AdvertisedAddres
     (!address.is_empty()).then_some(AdvertisedAddress { boot, address })
 }
 
-pub(super) fn claim_headers(own: &Standing) -> Vec<(HeaderName, HeaderValue)> {
-    let mut headers = vec![(CLAIM_HEADER, HeaderValue::from(u16::from(own.has_quorum)))];
-    let json = serde_json::to_string(own).unwrap_or_default();
-    headers.extend(HeaderValue::try_from(json).map(|value| (STANDING_HEADER, value)));
-    headers
+pub(super) fn add_claim(headers: &mut MetadataMap, own: &Standing) {
+    let message: pb::Standing = own.clone().to_wire();
+    headers.insert_bin(
+        CLAIM_HEADER,
+        MetadataValue::from_bytes(&message.encode_to_vec()),
+    );
 }
 
-pub(crate) fn is_claim(headers: &HeaderMap) -> bool {
-    headers.contains_key(CLAIM_HEADER)
+/// Returns the standing that [`add_claim`] added, if the call is a claim.
+pub(crate) fn claim(headers: &HeaderMap) -> Option<Standing> {
+    let headers = MetadataMap::from_headers(headers.clone());
+    let bytes = headers.get_bin(CLAIM_HEADER)?.to_bytes().ok()?;
+    pb::Standing::decode(bytes).ok().map(Standing::from_wire)
 }
 
 pub(crate) fn reinstated(headers: &HeaderMap) -> u64 {
@@ -194,8 +174,9 @@ pub(crate) fn reinstated(headers: &HeaderMap) -> u64 {
         .unwrap_or(0)
 }
 
-/// Returns the standing of a caller from another lineage. Only a claim states a quorum.
-pub(crate) fn standing(headers: &HeaderMap) -> Standing {
+/// Returns the standing of a caller from another lineage. The identity headers take precedence over
+/// its `claim`, and only a claim states a quorum.
+pub(crate) fn standing(headers: &HeaderMap, claim: Option<Standing>) -> Standing {
     Standing {
         node: header_text(headers, &FROM_HEADER)
             .parse()
@@ -204,8 +185,7 @@ pub(crate) fn standing(headers: &HeaderMap) -> Standing {
         cluster_id: header_text(headers, &CLUSTER_HEADER),
         lineage: header_text(headers, &LINEAGE_HEADER),
         reinstated: reinstated(headers),
-        has_quorum: header_text(headers, &CLAIM_HEADER) == "1",
-        ..serde_json::from_str(&header_text(headers, &STANDING_HEADER)).unwrap_or_default()
+        ..claim.unwrap_or_default()
     }
 }
 
@@ -316,18 +296,26 @@ mod tests {
     use crate::net::peers::ClusterIdentity;
 
     #[test]
-    fn authorizing_vote_survives_its_header() {
-        let mut headers = MetadataMap::new();
-        assert_eq!(transfer_from(&headers).unwrap(), None);
-        let vote = Vote {
-            term: 7,
-            node: u64::MAX,
-            committed: true,
+    fn claim_cannot_override_the_identity_headers() {
+        let sent = sent_headers(&identity(1, 5, "l"), 2);
+        assert_eq!(claim(&sent), None);
+        let claimed = Standing {
+            node: 9,
+            lineage: "another".to_owned(),
+            has_quorum: true,
+            members: 3,
+            ..Standing::default()
         };
-        set_transfer_from(&mut headers, vote);
-        assert_eq!(transfer_from(&headers).unwrap(), Some(vote));
-        headers.insert_bin(TRANSFER_FROM_HEADER, MetadataValue::from_bytes(&[0xff]));
-        assert!(transfer_from(&headers).is_err());
+        let mut sent = MetadataMap::from_headers(sent);
+        add_claim(&mut sent, &claimed);
+        let sent = sent.into_headers();
+        let expected = Standing {
+            node: 1,
+            cluster_id: "c".to_owned(),
+            lineage: "l".to_owned(),
+            ..claimed
+        };
+        assert_eq!(standing(&sent, claim(&sent)), expected);
     }
 
     /// Returns the identity of a node that has not joined a cluster.

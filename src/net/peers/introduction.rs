@@ -1,29 +1,37 @@
 //! Introductions: the calls with which a node without data finds or founds its cluster.
 //!
-//! An introduction is one JSON question and its answer, over mutual TLS to the peer listener. Its
+//! An introduction is one question and its answer, over mutual TLS to the peer listener. Its
 //! TLS server name asks for node 0, which does not exist. Both sides authenticate with the join
 //! secret or with the operator's CA, so a node can answer before it belongs to a cluster.
+//!
+//! The caller starts with [`PREFACE`]. Each protobuf message follows its length, in four bytes.
 
 use std::io;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use serde::de::DeserializeOwned;
+use prost::Message;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncBufReadExt, AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt, BufReader};
 use tokio::time::timeout;
 
 use crate::model::lineage::Standing;
+use crate::model::proto::peer::v1 as pb;
+use crate::model::proto::state::v1::Blank;
 use crate::model::topology::{NodeId, RegionName, Role};
+use crate::model::wire::{Wire as _, same_fields};
 use crate::net::certs::{
     ClientHello, Material, PeerFiles, PeerTls, Wire, join_secret_material, rejection_reason,
 };
 use crate::net::peers::connect::Connector;
+use crate::net::peers::previous_release;
 use crate::util::tls_failure::Rejection;
 
 /// The node that the TLS server name of an introduction asks for.
 pub(crate) const ANY_NODE: NodeId = NodeId(0);
-const MAX_MESSAGE_BYTES: u64 = 16 << 10;
+/// The first line of an introduction, which identifies its encoding.
+const PREFACE: &[u8] = b"roadstead-introduction 1\n";
+const MAX_MESSAGE_BYTES: u32 = 16 << 10;
 const MESSAGE_TIMEOUT: Duration = Duration::from_secs(5);
 
 #[derive(Clone, Debug, Serialize, Deserialize)]
@@ -49,6 +57,8 @@ pub(crate) struct Candidate {
     pub may_be_outranked: bool,
 }
 
+same_fields!(Candidate, pb::JoinCandidate: address, role, can_be_standby, may_be_outranked);
+
 /// Not `Debug`, because a token is a secret.
 #[derive(Serialize, Deserialize)]
 #[serde(tag = "answer", rename_all = "snake_case")]
@@ -69,6 +79,74 @@ pub(crate) enum Answer {
     Wait {
         reason: String,
     },
+}
+
+impl Question {
+    fn to_message(&self) -> pb::IntroductionRequest {
+        use pb::introduction_request::Question as Kind;
+        let question = match self.clone() {
+            Question::Status => Kind::Status(Blank {}),
+            Question::Join(candidate) => Kind::Join(candidate.to_wire()),
+            Question::Compare(standing) => Kind::Compare(standing.to_wire()),
+        };
+        pb::IntroductionRequest {
+            question: Some(question),
+        }
+    }
+
+    fn from_message(message: pb::IntroductionRequest) -> io::Result<Question> {
+        use pb::introduction_request::Question as Kind;
+        Ok(
+            match message
+                .question
+                .ok_or_else(|| invalid("its question is unknown"))?
+            {
+                Kind::Status(_) => Question::Status,
+                Kind::Join(candidate) => Question::Join(Candidate::from_wire(candidate)),
+                Kind::Compare(standing) => Question::Compare(Standing::from_wire(standing)),
+            },
+        )
+    }
+}
+
+impl Answer {
+    fn into_message(self) -> pb::IntroductionResponse {
+        use pb::introduction_response::Answer as Kind;
+        let answer = match self {
+            Answer::NoCluster { founder } => Kind::NoCluster(founder),
+            Answer::Survivor => Kind::Survivor(Blank {}),
+            Answer::HasCluster => Kind::HasCluster(Blank {}),
+            Answer::Member(standing) => Kind::Member(standing.to_wire()),
+            Answer::Admitted { role, token } => Kind::Admitted(pb::JoinAdmission {
+                role: role.to_wire(),
+                token,
+            }),
+            Answer::Wait { reason } => Kind::Wait(reason),
+        };
+        pb::IntroductionResponse {
+            answer: Some(answer),
+        }
+    }
+
+    fn from_message(message: pb::IntroductionResponse) -> io::Result<Answer> {
+        use pb::introduction_response::Answer as Kind;
+        Ok(
+            match message
+                .answer
+                .ok_or_else(|| invalid("its answer is unknown"))?
+            {
+                Kind::NoCluster(founder) => Answer::NoCluster { founder },
+                Kind::Survivor(_) => Answer::Survivor,
+                Kind::HasCluster(_) => Answer::HasCluster,
+                Kind::Member(standing) => Answer::Member(Standing::from_wire(standing)),
+                Kind::Admitted(pb::JoinAdmission { role, token }) => Answer::Admitted {
+                    role: Role::from_wire(role),
+                    token,
+                },
+                Kind::Wait(reason) => Answer::Wait { reason },
+            },
+        )
+    }
 }
 
 /// What authenticates an introduction. The files are read at each use, so they can be rotated.
@@ -107,12 +185,16 @@ impl Introducer {
     ) -> Result<Answer, String> {
         let tls = self.tls()?;
         let call = async {
-            let stream = (connector.0)(address.to_owned()).await?;
-            let mut stream = tls
-                .connect(stream, Some((ANY_NODE, region.clone())))
-                .await?;
-            send(&mut stream, question).await?;
-            receive(&mut stream).await
+            let stream = connect(connector, &tls, region, address).await?;
+            let answer = introduce(stream, question).await;
+            if answer
+                .as_ref()
+                .is_err_and(previous_release::needs_json_introduction)
+            {
+                let stream = connect(connector, &tls, region, address).await?;
+                return previous_release::introduce(stream, question).await;
+            }
+            answer
         };
         let answer = timeout(limit, call).await.map_err(|_| "no response")?;
         answer.map_err(|error| match (rejection_reason(&error), &self.trust) {
@@ -142,12 +224,11 @@ impl Introducer {
             }
         };
         let exchange = async {
-            let (mut stream, Wire::Tls(Some(caller))) = tls.respond(hello).await? else {
+            let (stream, Wire::Tls(Some(caller))) = tls.respond(hello).await? else {
                 return Err(io::Error::other("the caller has no certificate"));
             };
-            let question = timeout(MESSAGE_TIMEOUT, receive(&mut stream)).await??;
-            let answer = answer(caller.region.clone(), question).await;
-            timeout(MESSAGE_TIMEOUT, send(&mut stream, &answer)).await?
+            let region = caller.region.clone();
+            respond(stream, move |question| answer(region, question)).await
         };
         if let Err(error) = exchange.await {
             tracing::debug!(%error, "an introduction failed");
@@ -155,17 +236,65 @@ impl Introducer {
     }
 }
 
-async fn send(stream: &mut (impl AsyncWrite + Unpin), message: &impl Serialize) -> io::Result<()> {
-    let mut line = serde_json::to_vec(message)?;
-    line.push(b'\n');
-    stream.write_all(&line).await?;
-    stream.flush().await
+async fn connect(
+    connector: &Connector,
+    tls: &PeerTls,
+    region: &RegionName,
+    address: &str,
+) -> io::Result<impl AsyncRead + AsyncWrite + Send + Unpin + use<>> {
+    let stream = (connector.0)(address.to_owned()).await?;
+    tls.connect(stream, Some((ANY_NODE, region.clone()))).await
 }
 
-async fn receive<T: DeserializeOwned>(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<T> {
-    let (mut reader, mut line) = (BufReader::new(stream.take(MAX_MESSAGE_BYTES)), Vec::new());
-    reader.read_until(b'\n', &mut line).await?;
-    Ok(serde_json::from_slice(&line)?)
+async fn introduce(
+    mut stream: impl AsyncRead + AsyncWrite + Unpin,
+    question: &Question,
+) -> io::Result<Answer> {
+    stream
+        .write_all(&[PREFACE, &frame(&question.to_message())].concat())
+        .await?;
+    stream.flush().await?;
+    Answer::from_message(receive(&mut stream).await?)
+}
+
+/// Reads a question, and sends the result of `answer`.
+async fn respond<F: Future<Output = Answer>>(
+    stream: impl AsyncRead + AsyncWrite + Unpin,
+    answer: impl FnOnce(Question) -> F,
+) -> io::Result<()> {
+    let mut stream = BufReader::new(stream);
+    let mut line = Vec::new();
+    let mut start = (&mut stream).take(MAX_MESSAGE_BYTES.into());
+    timeout(MESSAGE_TIMEOUT, start.read_until(b'\n', &mut line)).await??;
+    if line != PREFACE {
+        return previous_release::answer_introduction(&mut stream, &line, answer).await;
+    }
+    let question = Question::from_message(timeout(MESSAGE_TIMEOUT, receive(&mut stream)).await??)?;
+    let response = frame(&answer(question).await.into_message());
+    let send = async {
+        stream.write_all(&response).await?;
+        stream.flush().await
+    };
+    timeout(MESSAGE_TIMEOUT, send).await?
+}
+
+fn frame(message: &impl Message) -> Vec<u8> {
+    let length = u32::try_from(message.encoded_len()).unwrap_or(u32::MAX);
+    [length.to_be_bytes().to_vec(), message.encode_to_vec()].concat()
+}
+
+async fn receive<M: Message + Default>(stream: &mut (impl AsyncRead + Unpin)) -> io::Result<M> {
+    let length = stream.read_u32().await?;
+    if length > MAX_MESSAGE_BYTES {
+        return Err(invalid("its message is too large"));
+    }
+    let mut bytes = vec![0; length as usize];
+    stream.read_exact(&mut bytes).await?;
+    Ok(M::decode(bytes.as_slice())?)
+}
+
+fn invalid(reason: &str) -> io::Error {
+    io::Error::new(io::ErrorKind::InvalidData, reason)
 }
 
 #[cfg(test)]
@@ -240,14 +369,110 @@ mod tests {
         let stranger = PeerTls::new(Material::pinned(ca).unwrap()).unwrap();
         let (client, server) = tokio::io::duplex(1 << 16);
         let call = async {
-            let mut stream = stranger.connect(client, None).await?;
-            send(&mut stream, &Question::Status).await?;
-            receive::<Answer>(&mut stream).await
+            let stream = stranger.connect(client, None).await?;
+            super::introduce(stream, &Question::Status).await
         };
         let serve = async {
             let hello = ClientHello::read(server).await.unwrap();
             r1.serve(hello, async |_, _| Answer::HasCluster).await;
         };
         assert!(tokio::join!(call, serve).0.is_err());
+    }
+
+    /// Each question and each answer, as release 0.8.0 sends it.
+    const RELEASED: [(&str, &str); 6] = [
+        (
+            r#"{"ask":"status"}"#,
+            r#"{"answer":"no_cluster","founder":"r1:7000"}"#,
+        ),
+        (r#"{"ask":"status"}"#, r#"{"answer":"survivor"}"#),
+        (r#"{"ask":"status"}"#, r#"{"answer":"has_cluster"}"#),
+        (
+            r#"{"ask":"compare","node":1,"address":"a","cluster_id":"c","lineage":"l","reinstated":2,"has_quorum":true,"is_new_restore":true,"members":3,"restored_at_ms":4}"#,
+            r#"{"answer":"member","node":5,"address":"b","cluster_id":"c","lineage":"m","reinstated":0,"has_quorum":false,"is_new_restore":false,"members":1,"restored_at_ms":0}"#,
+        ),
+        (
+            r#"{"ask":"join","address":"a","role":"voter","can_be_standby":true,"may_be_outranked":true}"#,
+            r#"{"answer":"admitted","role":"standby","token":"t"}"#,
+        ),
+        (
+            r#"{"ask":"join","address":"a","role":null,"can_be_standby":false,"may_be_outranked":false}"#,
+            r#"{"answer":"wait","reason":"no quorum"}"#,
+        ),
+    ];
+
+    #[tokio::test]
+    async fn every_message_survives_both_encodings() {
+        for (question, answer) in RELEASED {
+            let reply = async |received: Question| {
+                assert_eq!(serde_json::to_string(&received).unwrap(), question);
+                serde_json::from_str::<Answer>(answer).unwrap()
+            };
+            let (client, server) = tokio::io::duplex(1 << 16);
+            let parsed = serde_json::from_str(question).unwrap();
+            let (received, served) =
+                tokio::join!(super::introduce(client, &parsed), respond(server, reply));
+            served.unwrap();
+            assert_eq!(serde_json::to_string(&received.unwrap()).unwrap(), answer);
+
+            let (mut client, server) = tokio::io::duplex(1 << 16);
+            client
+                .write_all(format!("{question}\n").as_bytes())
+                .await
+                .unwrap();
+            respond(server, reply).await.unwrap();
+            let mut received = String::new();
+            client.read_to_string(&mut received).await.unwrap();
+            assert_eq!(received, format!("{answer}\n"));
+        }
+    }
+
+    #[tokio::test]
+    async fn rejects_an_oversized_message() {
+        let length = (MAX_MESSAGE_BYTES + 1).to_be_bytes();
+        let error = receive::<pb::IntroductionRequest>(&mut length.as_slice())
+            .await
+            .unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::InvalidData);
+    }
+
+    #[tokio::test]
+    async fn repeats_the_question_as_json_for_the_previous_release() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("secret");
+        std::fs::write(&path, SECRET).unwrap();
+        let introducer = Introducer {
+            region: "r1".parse().unwrap(),
+            trust: Trust::JoinSecret(path),
+        };
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap().to_string();
+        let tls = introducer.tls().unwrap();
+        // Release 0.8.0 reads one line, and closes the connection unless it is a question.
+        let serve = async {
+            loop {
+                let hello = ClientHello::read(listener.accept().await.unwrap().0).await;
+                let mut stream = BufReader::new(tls.respond(hello.unwrap()).await.unwrap().0);
+                let mut line = Vec::new();
+                stream.read_until(b'\n', &mut line).await.unwrap();
+                if line == b"{\"ask\":\"status\"}\n" {
+                    stream
+                        .write_all(b"{\"answer\":\"survivor\"}\n")
+                        .await
+                        .unwrap();
+                    stream.flush().await.unwrap();
+                }
+            }
+        };
+        let connector = Connector::tcp(None);
+        let target = (&introducer.region, address.as_str());
+        let ask = introducer.ask(
+            &connector,
+            target,
+            &Question::Status,
+            Duration::from_secs(30),
+        );
+        let answer = tokio::select! { answer = ask => answer, never = serve => never };
+        assert!(matches!(answer, Ok(Answer::Survivor)));
     }
 }

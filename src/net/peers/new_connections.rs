@@ -6,26 +6,29 @@
 //! A test uses a route of its own and then drops it. Its result changes neither the route in use nor
 //! the peer's reachability, so it cannot cause a failover.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use futures_util::future::{OptionFuture, join_all};
 use tokio::time::Instant;
 
+use crate::model::proto::peer::v1 as pb;
 use crate::model::topology::NodeId;
+use crate::model::wire::Wire;
 use crate::net::peers::client::Peers;
 use crate::net::peers::error::PeerError;
-use crate::net::peers::extension::{ConnectionTests, StatusQuery, TestedPeers};
 use crate::net::peers::link::Link;
+use crate::net::peers::previous_release;
+use crate::net::peers::reports::{ConnectionTests, PeerTest};
 use crate::net::peers::route::Route;
 use crate::util::locks::RwLocked;
-use crate::util::tls_failure::Rejection;
 
 /// A test fails only if this many connections fail in a row.
 const ATTEMPTS: usize = 3;
 const RETRY_DELAY: Duration = Duration::from_millis(500);
 /// The time that a test can take, through up to two relays.
 const CHECK_TIMEOUT: Duration = Duration::from_secs(25);
-/// The errors for all peers travel in one header.
+/// Bounds the size of the results, which have the errors for all peers.
 const MAX_ERROR_CHARS: usize = 160;
 
 /// Returns whether the last test failed, and still describes the running peer.
@@ -43,7 +46,7 @@ impl Peers {
 
     /// Tests each reachable peer whose last test has failed or is at least `max_age` old. Returns
     /// the results for those peers.
-    pub(crate) async fn test_new_connections(&self, max_age: Duration) -> ConnectionTests {
+    pub(crate) async fn test_new_connections(&self, max_age: Duration) -> BTreeMap<u64, PeerTest> {
         let is_due = |link: &Link| {
             is_unconnectable(link)
                 || link.is_reachable() && link.connection_tested_at.elapsed() >= max_age
@@ -51,24 +54,18 @@ impl Peers {
         let mut due = self.by_distance();
         due.retain(|node| self.link(*node, is_due) == Some(true));
         let tests = due.into_iter().map(|node| self.test_new_connection(node));
-        let (mut tested, mut rejected) = (TestedPeers::new(), Vec::new());
-        for (node, error, rejection) in join_all(tests).await.into_iter().flatten() {
-            tested.push((node.0, error));
-            rejected.extend(rejection.map(|_| node.0));
-        }
-        ConnectionTests {
-            tested: Some(tested),
-            rejected,
-            addresses: None,
-        }
+        join_all(tests).await.into_iter().flatten().collect()
     }
 
     /// Tests all peers now, and with `tests_addresses` also the addresses that this node checks.
     pub(crate) async fn test_connections_now(&self, tests_addresses: bool) -> ConnectionTests {
         let addresses = tests_addresses.then(|| self.address_checks().test(Duration::ZERO));
         let peers = self.test_new_connections(Duration::ZERO);
-        let (tests, addresses) = tokio::join!(peers, OptionFuture::from(addresses));
-        ConnectionTests { addresses, ..tests }
+        let (peers, addresses) = tokio::join!(peers, OptionFuture::from(addresses));
+        ConnectionTests {
+            peers,
+            addresses: addresses.unwrap_or_default(),
+        }
     }
 
     /// Makes `node` run [`Self::test_connections_now`].
@@ -77,20 +74,18 @@ impl Peers {
         node: NodeId,
         tests_addresses: bool,
     ) -> Result<ConnectionTests, PeerError> {
-        let query = StatusQuery {
-            tests_connections: true,
-            tests_addresses,
-            ..StatusQuery::default()
-        };
-        Ok(self.query_status(node, query, CHECK_TIMEOUT).await?.1)
+        if previous_release::may_run(self) {
+            return previous_release::test_connections(self, node, tests_addresses, CHECK_TIMEOUT)
+                .await;
+        }
+        let request = pb::TestConnectionsRequest { tests_addresses };
+        let response = self.test_connections(node, request, CHECK_TIMEOUT).await?;
+        Ok(Wire::from_wire(response))
     }
 
-    /// Returns the peer with the error of a failed test, and the rejection that caused it. Returns
-    /// `None` if the peer has stopped or restarted during a failed test.
-    async fn test_new_connection(
-        &self,
-        node: NodeId,
-    ) -> Option<(NodeId, Option<String>, Option<Rejection>)> {
+    /// Returns the peer's ID and the result. Returns `None` if the peer has stopped or restarted
+    /// during a failed test.
+    async fn test_new_connection(&self, node: NodeId) -> Option<(u64, PeerTest)> {
         let (boot, relays) = self.link(node, |link| (link.boot, link.route.relays.clone()))?;
         let (mut error, mut rejection) = (None, None);
         for _ in 0..ATTEMPTS {
@@ -118,7 +113,11 @@ impl Peers {
         if let (true, Some(error)) = (is_new, &error) {
             tracing::warn!(%node, error, "failed to open a new connection to a peer");
         }
-        (!has_stopped).then_some((node, error, rejection))
+        let test = PeerTest {
+            error,
+            is_certificate_rejected: rejection.is_some(),
+        };
+        (!has_stopped).then_some((node.0, test))
     }
 
     async fn responds_on_open_connection(&self, node: NodeId, boot: u64) -> bool {

@@ -66,6 +66,7 @@ impl Peers {
             new_address_confirmed: AtomicBool::default(),
             claims: Claims::default(),
             address_checks: Default::default(),
+            is_upgraded: AtomicBool::default(),
         };
         let peers = Peers {
             inner: share(inner),

@@ -34,6 +34,7 @@ const HTTP_IDLE_TIMEOUT: Duration = Duration::from_secs(90);
 pub enum Channel {
     Votes,
     Append,
+    /// Snapshots, and the responses that can be as large: audit logs and pull records.
     Snapshot,
     Calls,
 }

@@ -22,7 +22,6 @@ use tokio::time::{Instant, sleep, timeout};
 use crate::blobs::{HEADROOM_BYTES, SpaceRequest};
 use crate::model::lineage::Origin;
 use crate::model::policy::{ALL, is_under};
-use crate::net::peers::extension::ActivityQuery;
 use crate::registry::error::Error;
 use crate::registry::gc::decision::Periods;
 use crate::registry::handle::Inner;
@@ -237,13 +236,10 @@ impl Reclaimer {
             .by_distance()
             .into_iter()
             .filter(|node| peers.is_reachable(*node));
-        let calls = Vec::from_iter(
-            reachable.map(|node| peers.call_json_if_served(node, &ActivityQuery {}, PEER_TIMEOUT)),
-        );
+        let calls = Vec::from_iter(reachable.map(|node| peers.push_activity(node, PEER_TIMEOUT)));
         let mut active = HashSet::new();
         for response in join_all(calls).await {
-            // A witness does not serve the call, which counts as no activity.
-            active.extend(response.ok()?.unwrap_or_default());
+            active.extend(response.ok()?);
         }
         active.extend(self.parts.links.active_repositories());
         Some(active)

@@ -12,12 +12,10 @@ use crate::consensus::Metadata;
 use crate::model::proto::peer::v1 as pb;
 use crate::model::proto::peer::v1::cluster_server::Cluster;
 use crate::model::topology::{NodeId, Role};
+use crate::model::wire::Wire as _;
 use crate::net::certs::{PeerCertificate, Wire};
-use crate::net::peers::envelope::KNOWN_HEALTH_HEADER;
-use crate::net::peers::envelope::{Invitation, KINSHIP_HEADER};
-use crate::net::peers::extension::{Extras, PingExtras};
-use crate::net::peers::fingerprint;
-use crate::net::peers::{Identity, Peers};
+use crate::net::peers::envelope::Invitation;
+use crate::net::peers::{Identity, Peers, fingerprint, previous_release};
 use crate::util::budget::Budget;
 use crate::util::clock::wall_ms;
 
@@ -35,7 +33,7 @@ fn certificate<T>(request: &Request<T>) -> Option<Arc<PeerCertificate>> {
 fn join_refused(reason: String) -> Response<pb::JoinResponse> {
     Response::new(pb::JoinResponse {
         result: Some(pb::join_response::Result::Refused(reason)),
-        why: String::new(),
+        ..pb::JoinResponse::default()
     })
 }
 
@@ -51,7 +49,9 @@ impl Cluster for ClusterService {
     /// Responds to a ping with this node's identity, wall clock, health and known address changes
     /// (`moved`). `lineage` changes when the cluster is recovered, and `boot` counts this node's
     /// starts.
-    async fn hello(&self, request: Request<pb::HelloRequest>) -> Reply<pb::HelloResponse> {
+    async fn hello(&self, mut request: Request<pb::HelloRequest>) -> Reply<pb::HelloResponse> {
+        previous_release::read_hello_request(&mut request);
+        let request = request.into_inner();
         let mut hello = pb::HelloResponse {
             node: self.identity.node().0,
             boot: self.identity.boot(),
@@ -59,23 +59,15 @@ impl Cluster for ClusterService {
             wall_ms: wall_ms(),
             ..pb::HelloResponse::default()
         };
-        let (health, known) = (
-            self.peers.own_health(),
-            request.metadata().get(KNOWN_HEALTH_HEADER),
-        );
-        if known.is_none_or(|known| *known != fingerprint(&health)) {
+        let health = self.peers.own_health();
+        if request.known_health != fingerprint(&health) {
             let cluster = self.identity.cluster();
             (hello.cluster_id, hello.lineage) =
                 cluster.map_or_else(Default::default, |c| (c.cluster_id, c.lineage));
             (hello.raft_profile, hello.health) = (self.raft_profile.clone(), Some(health));
         }
-        let mut response = Response::new(hello);
-        let digest = self.metadata.findings().latest().digest;
-        if digest != 0 {
-            PingExtras { digest }.add_to(response.metadata_mut());
-        }
-        let writer = request.metadata().get(KINSHIP_HEADER);
-        if let Some(writer) = writer.and_then(|id| id.to_str().ok()?.parse().ok()) {
+        hello.conditions_digest = self.metadata.findings().latest().digest;
+        if let Some(writer) = request.blob_writer {
             let read = self
                 .metadata
                 .confirmed_read(Budget::default(), move |view| view.kinship(NodeId(writer)));
@@ -83,10 +75,10 @@ impl Cluster for ClusterService {
                 .await
                 .map_err(|error| Status::unavailable(error.to_string()))?
                 .value;
-            if let Ok(json) = serde_json::json!(kinship).to_string().parse() {
-                response.metadata_mut().insert(KINSHIP_HEADER, json);
-            }
+            hello.kinship = Some(kinship.to_wire());
         }
+        let mut response = Response::new(hello);
+        previous_release::add_to_hello_response(&self.peers, &mut response);
         Ok(response)
     }
 

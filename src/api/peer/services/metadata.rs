@@ -2,19 +2,27 @@
 
 use tonic::{Request, Response, Status};
 
+use crate::api::peer::previous_release;
 use crate::api::peer::services::request::{Reply, caller};
 use crate::cluster::node_status::{node_status, status_extras};
 use crate::cluster::repair::Repair;
 use crate::consensus::Metadata;
 use crate::model::proto::peer::v1 as pb;
 use crate::model::proto::peer::v1::metadata_server::Metadata as MetadataRpc;
-use crate::net::peers::extension::{Extras, StatusQuery};
+use crate::model::wire::Wire;
 use crate::registry::Registry;
 
 pub struct MetadataService {
     pub metadata: Metadata,
     pub registry: Option<Registry>,
     pub repair: Repair,
+}
+
+impl MetadataService {
+    fn status(&self) -> Result<pb::NodeStatusResponse, Status> {
+        let status = node_status(&self.metadata, self.registry.as_ref(), &self.repair);
+        status.map_err(|error| Status::internal(error.to_string()))
+    }
 }
 
 #[tonic::async_trait]
@@ -48,18 +56,34 @@ impl MetadataRpc for MetadataService {
         &self,
         request: Request<pb::NodeStatusRequest>,
     ) -> Reply<pb::NodeStatusResponse> {
-        let status = node_status(&self.metadata, self.registry.as_ref(), &self.repair);
-        let status = status.map_err(|error| Status::internal(error.to_string()))?;
-        let mut response = Response::new(status);
-        let query = StatusQuery::of(request.metadata());
-        if query.tests_connections {
-            let peers = self.metadata.peers();
-            let tests = Box::pin(peers.test_connections_now(query.tests_addresses)).await;
-            tests.add_to(response.metadata_mut());
-        } else {
-            let extras = status_extras(&self.metadata, self.registry.as_ref(), &self.repair);
-            extras.add_to(response.metadata_mut());
-        }
+        let mut response = Response::new(self.status()?);
+        previous_release::add_to_status_response(
+            &self.metadata,
+            self.registry.as_ref(),
+            &self.repair,
+            request.metadata(),
+            response.metadata_mut(),
+        )
+        .await;
         Ok(response)
+    }
+
+    async fn full_status(
+        &self,
+        _request: Request<pb::FullStatusRequest>,
+    ) -> Reply<pb::FullStatusResponse> {
+        Ok(Response::new(pb::FullStatusResponse {
+            status: Some(self.status()?),
+            extras: status_extras(&self.metadata, self.registry.as_ref(), &self.repair).to_wire(),
+        }))
+    }
+
+    async fn test_connections(
+        &self,
+        request: Request<pb::TestConnectionsRequest>,
+    ) -> Reply<pb::TestConnectionsResponse> {
+        let tests_addresses = request.into_inner().tests_addresses;
+        let tests = self.metadata.peers().test_connections_now(tests_addresses);
+        Ok(Response::new(tests.await.to_wire()))
     }
 }

@@ -3,6 +3,7 @@
 mod blobs;
 mod cluster;
 mod drills;
+mod members;
 mod metadata;
 mod raft;
 mod request;
@@ -10,5 +11,6 @@ mod request;
 pub use blobs::BlobsService;
 pub use cluster::ClusterService;
 pub use drills::DrillsService;
+pub use members::MembersService;
 pub use metadata::MetadataService;
 pub use raft::RaftService;

@@ -6,7 +6,7 @@ use crate::api::peer::services::request::Reply;
 use crate::consensus::Metadata;
 use crate::model::proto::peer::v1 as pb;
 use crate::model::proto::peer::v1::raft_server::Raft;
-use crate::net::peers::envelope;
+use crate::net::peers::previous_release;
 
 pub struct RaftService {
     pub metadata: Metadata,
@@ -20,16 +20,16 @@ impl Raft for RaftService {
         response.map(Response::new)
     }
 
-    async fn vote(&self, request: Request<pb::VoteRequest>) -> Reply<pb::VoteResponse> {
+    async fn vote(&self, mut request: Request<pb::VoteRequest>) -> Reply<pb::VoteResponse> {
         let server = self.metadata.raft_server();
-        let from = envelope::transfer_from(request.metadata())?;
-        let response = server.serve_vote(request.into_inner(), from, false).await;
+        previous_release::read_vote_request(&mut request)?;
+        let response = server.serve_vote(request.into_inner(), false).await;
         response.map(Response::new)
     }
 
     async fn pre_vote(&self, request: Request<pb::VoteRequest>) -> Reply<pb::VoteResponse> {
         let server = self.metadata.raft_server();
-        let response = server.serve_vote(request.into_inner(), None, true).await;
+        let response = server.serve_vote(request.into_inner(), true).await;
         response.map(Response::new)
     }
 
