@@ -187,7 +187,8 @@ impl Connection {
         let Some(path) = &self.cacert else {
             return Ok(self.default_cluster().map(|it| it.ca).unwrap_or_default());
         };
-        if let Some(pem) = self.ca.get() {
+        // A file is read again, so that the programs that keep running follow a rotation of the CA.
+        if let Some(pem) = self.ca.get().filter(|_| !path.is_file()) {
             return Ok(pem.clone());
         }
         let pem = input_file::read_to_string(path)
@@ -200,7 +201,8 @@ impl Connection {
                 &std::io::Error::other("the file is empty"),
             ));
         }
-        Ok(self.ca.get_or_init(|| pem).clone())
+        self.ca.get_or_init(|| pem.clone());
+        Ok(pem)
     }
 
     fn http_builder(&self) -> Result<reqwest::ClientBuilder, Failure> {
@@ -416,15 +418,29 @@ mod tests {
     }
 
     #[test]
-    fn reads_the_ca_once() {
-        let file = tempfile::NamedTempFile::new().unwrap();
-        std::fs::write(&file, "certificate").unwrap();
+    fn reads_the_ca_from_a_pipe_once() {
+        use std::io::Write;
+        use std::os::fd::AsRawFd;
+
+        let (reader, mut writer) = std::io::pipe().unwrap();
+        writer.write_all(b"certificate").unwrap();
+        drop(writer);
         let mut first = connection(None, None);
-        first.cacert = Some(file.path().to_owned());
+        first.cacert = Some(format!("/dev/fd/{}", reader.as_raw_fd()).into());
         let second = first.clone();
         assert_eq!(first.ca().unwrap(), "certificate");
-        std::fs::write(&file, "").unwrap();
         assert_eq!(second.ca().unwrap(), "certificate");
+    }
+
+    #[test]
+    fn follows_the_rotation_of_a_ca_file() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        let mut connection = connection(None, None);
+        connection.cacert = Some(file.path().to_owned());
+        for certificate in ["old", "new"] {
+            std::fs::write(&file, certificate).unwrap();
+            assert_eq!(connection.ca().unwrap(), certificate);
+        }
     }
 
     #[test]
