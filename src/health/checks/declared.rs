@@ -50,12 +50,14 @@ impl StatusInputs {
 fn describe(code: Code, differences: &Differences, problem: fn(&str) -> String) -> Vec<Condition> {
     let conditions = differences.iter().filter_map(|(names, nodes)| {
         let regions = BTreeSet::from_iter(nodes.iter().map(|it| it.region.as_str()));
-        let regions = abridged(&Vec::from_iter(regions))?;
+        let regions = Vec::from_iter(regions);
         let message = format!(
-            "in {regions}, cluster.regions {}",
+            "in {}, cluster.regions {}",
+            abridged(&regions)?,
             problem(&abridged(names)?)
         );
-        Some(code.of_region(regions, nodes.iter().map(|it| it.id), message))
+        // The console shows the condition at each region that the subject names.
+        Some(code.of_region(regions.join(", "), nodes.iter().map(|it| it.id), message))
     });
     conditions.collect()
 }
