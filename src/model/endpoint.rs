@@ -146,7 +146,7 @@ macro_rules! endpoints {
     )+) => {$(
         #[doc = $summary]
         #[allow(dead_code, reason = "the CLI does not call every endpoint")]
-        pub struct $name {
+        pub(crate) struct $name {
             $($(pub $parameter: String,)+)?
             $(pub query: $query,)?
             $(pub body: $body,)?

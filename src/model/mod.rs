@@ -33,6 +33,7 @@ pub(crate) mod sync;
 pub(crate) mod timestamp;
 pub mod topology;
 pub(crate) mod units;
+pub(crate) mod untagged;
 pub(crate) mod upstream;
 pub(crate) mod validation;
 pub(crate) mod webhook;

@@ -24,9 +24,6 @@ use crate::util::volume_probe::is_shortage;
 const MAX_FILE_BYTES: u64 = 8 << 10;
 const KEY_ID_BYTES: usize = 8;
 
-/// The words by which a joining node recognizes that the leader refused it for lack of the key.
-pub const MISSING_KEY_REMEDY: &str = "set secrets.key_file to a copy of the other nodes' key file";
-
 /// An unusable key file, or a missing key. The message never contains a key.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]

@@ -43,7 +43,7 @@ async fn forbid_caching(mut response: axum::response::Response) -> axum::respons
 }
 
 /// Returns every route of the admin API.
-fn all_routes() -> Vec<Route> {
+pub(super) fn all_routes() -> Vec<Route> {
     let by_module = [
         vec![route::<GetOpenApi, _>(openapi_document)],
         accounts::account::routes(),

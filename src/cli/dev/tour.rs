@@ -10,7 +10,9 @@ use std::path::Path;
 use crate::auth::ADMIN;
 use crate::cli::dev::plan::Plan;
 use crate::cli::output::quoted;
-use crate::cli::selftest::{CONFIG_MEDIA_TYPE, Content, LAYER_MEDIA_TYPE, MANIFEST_MEDIA_TYPE};
+use crate::client::test_image::{
+    CONFIG_MEDIA_TYPE, Content, LAYER_MEDIA_TYPE, MANIFEST_MEDIA_TYPE,
+};
 
 const SAMPLE_CONTENT: &[u8] = b"Hello from a roadstead.\n";
 

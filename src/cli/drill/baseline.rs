@@ -8,9 +8,9 @@ use futures_util::future::join_all;
 
 use crate::cli::drill::image_probe::{Attempt, reference};
 use crate::cli::drill::probe::{Images, Probe};
-use crate::cli::selftest::Image;
 use crate::cli::test_policy::Naming;
 use crate::client::Failure;
+use crate::client::test_image::Image;
 
 /// The limit for each push and pull, which no working address comes near.
 const TIMEOUT: Duration = Duration::from_secs(120);

@@ -10,10 +10,10 @@ use reqwest::{Method, StatusCode, header};
 use tokio::time::Instant;
 
 use crate::cli::drill::servers::Server;
-use crate::cli::selftest;
-use crate::cli::selftest::Image;
 use crate::cli::test_policy::{Naming, REPOSITORY};
-use crate::client::Client;
+use crate::client::test_image::{Image, MANIFEST_MEDIA_TYPE};
+use crate::client::{Client, round_trip};
+use crate::net::probe::{ProbeFailure, Step};
 
 /// How long a pull waits for its region to stop marking responses as stale.
 const FRESHNESS_TIMEOUT: Duration = Duration::from_secs(60);
@@ -44,10 +44,10 @@ impl Attempt {
         operation: Operation,
         server: &Server,
         origin: &Server,
-        work: impl Future<Output = Result<(), String>>,
+        work: impl Future<Output = Result<(), ProbeFailure>>,
     ) -> Attempt {
         let started = Instant::now();
-        let error = work.await.err();
+        let error = work.await.err().map(|failure| failure.to_string());
         Attempt {
             operation,
             region: server.region.clone(),
@@ -79,7 +79,7 @@ pub async fn push_and_pull(
     image: &Image,
     log: &RefCell<Vec<Attempt>>,
 ) {
-    let push = selftest::push(client, &origin.url, reference, image);
+    let push = round_trip::push(client, &origin.url, reference, image);
     let push = Attempt::measure(Operation::Push, origin, origin, push).await;
     let is_pushed = push.error.is_none();
     log.borrow_mut().push(push);
@@ -99,19 +99,20 @@ async fn pull_current(
     server: &str,
     reference: &str,
     image: &Image,
-) -> Result<(), String> {
+) -> Result<(), ProbeFailure> {
     let url = format!("{server}/v2/{REPOSITORY}/manifests/{reference}");
     let deadline = Instant::now() + FRESHNESS_TIMEOUT;
     while Instant::now() < deadline {
         let get = client.request(Method::GET, &url);
-        let get = get.header(header::ACCEPT, selftest::MANIFEST_MEDIA_TYPE);
-        let response = selftest::expect_status(get, StatusCode::OK).await?;
+        let get = get.header(header::ACCEPT, MANIFEST_MEDIA_TYPE);
+        let response = round_trip::expect_status(Step::Manifest, get, StatusCode::OK).await?;
         if !response.headers().contains_key("roadstead-staleness-ms") {
-            return selftest::pull(client, server, reference, image)
+            return round_trip::pull(client, server, reference, image)
                 .await
                 .map(drop);
         }
         tokio::time::sleep(RETRY_INTERVAL).await;
     }
-    Err("the region marks its responses as stale".to_owned())
+    let message = "the region marks its responses as stale";
+    Err(ProbeFailure::new(Step::Manifest, message))
 }

@@ -10,11 +10,12 @@ use std::time::Duration;
 use futures_util::{StreamExt, stream};
 use reqwest::{Body, Method, Response, StatusCode, header};
 
-use crate::cli::selftest::{
-    BLOB_MEDIA_TYPE, Content, Image, expect_status, finish_request, manifest_request, start_upload,
-    upload_url,
-};
 use crate::client::Client;
+use crate::client::round_trip::{
+    expect_status, finish_request, manifest_request, start_upload, upload_url,
+};
+use crate::client::test_image::{BLOB_MEDIA_TYPE, Content, Image};
+use crate::net::probe::{ProbeFailure, Step};
 
 /// The pause in the middle of each body, in which a proxy starts to pass the request on.
 const PAUSE: Duration = Duration::from_millis(50);
@@ -25,7 +26,7 @@ pub async fn push(
     server: &str,
     reference: &str,
     image: &Image,
-) -> Result<Response, String> {
+) -> Result<Response, ProbeFailure> {
     let (layer, config) = tokio::join!(
         upload_with_patch(client, server, &image.layer),
         upload_with_put(client, server, &image.config)
@@ -34,30 +35,42 @@ pub async fn push(
     let put = manifest_request(client, server, reference)
         .header(header::CONTENT_LENGTH, image.manifest.bytes.len())
         .body(slow_body(&image.manifest));
-    expect_status(put, StatusCode::CREATED).await
+    expect_status(Step::Push, put, StatusCode::CREATED).await
 }
 
 /// Uploads `blob` as Docker, Podman and crane do.
-async fn upload_with_patch(client: &Client, server: &str, blob: &Content) -> Result<(), String> {
+async fn upload_with_patch(
+    client: &Client,
+    server: &str,
+    blob: &Content,
+) -> Result<(), ProbeFailure> {
     let started = start_upload(client, server).await?;
     let patch = client
         .request(Method::PATCH, upload_url(started.url(), &started)?.as_str())
         .header(header::CONTENT_TYPE, BLOB_MEDIA_TYPE)
         .body(slow_body(blob));
-    let appended = expect_status(patch, StatusCode::ACCEPTED).await?;
+    let appended = expect_status(Step::Push, patch, StatusCode::ACCEPTED).await?;
     let put = finish_request(client, upload_url(appended.url(), &appended)?, &blob.digest)
         // Some load balancers require a length even without a body.
         .header(header::CONTENT_LENGTH, 0);
-    expect_status(put, StatusCode::CREATED).await.map(drop)
+    expect_status(Step::Push, put, StatusCode::CREATED)
+        .await
+        .map(drop)
 }
 
 /// Uploads `blob` as containerd does.
-async fn upload_with_put(client: &Client, server: &str, blob: &Content) -> Result<(), String> {
+async fn upload_with_put(
+    client: &Client,
+    server: &str,
+    blob: &Content,
+) -> Result<(), ProbeFailure> {
     let started = start_upload(client, server).await?;
     let put = finish_request(client, upload_url(started.url(), &started)?, &blob.digest)
         .header(header::CONTENT_LENGTH, blob.bytes.len())
         .body(slow_body(blob));
-    expect_status(put, StatusCode::CREATED).await.map(drop)
+    expect_status(Step::Push, put, StatusCode::CREATED)
+        .await
+        .map(drop)
 }
 
 fn slow_body(content: &Content) -> Body {

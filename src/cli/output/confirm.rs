@@ -3,8 +3,7 @@
 use std::io::IsTerminal;
 
 use crate::cli::input;
-use crate::cli::output::print::print;
-use crate::client::Failure;
+use crate::client::{Failure, print};
 
 /// Asks `question` about `cluster`, and returns whether the user agreed.
 ///

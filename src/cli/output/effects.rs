@@ -7,7 +7,8 @@ use serde_json::Value;
 
 use crate::api::types::may_contain_token;
 use crate::cli::output::format::time;
-use crate::cli::output::print::{Format, eprint};
+use crate::cli::output::print::Format;
+use crate::client::eprint;
 use crate::util::clock::{milliseconds, wall_ms};
 use crate::util::terminal::escape_line;
 

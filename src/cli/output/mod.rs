@@ -10,7 +10,8 @@ pub use columns::Columns;
 pub use confirm::{confirm, is_interactive, offer};
 pub use effects::date_after;
 pub use format::{or_dash, staleness_warning, time};
-pub use print::{Format, eprint, json, print, report, table};
+pub use print::{Format, json, report, table};
 
+pub use crate::client::{eprint, print};
 pub use crate::model::units::{approximate_duration, bytes, duration};
 pub use crate::util::terminal::quoted;

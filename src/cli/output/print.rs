@@ -3,14 +3,13 @@
 //! Output includes text from clients and remote servers, so every function here escapes control
 //! characters. Commands must not write to stdout or stderr directly.
 
-use std::io::Write;
 use std::process::ExitCode;
 
 use comfy_table::{Table, presets};
 use serde::Serialize;
 
-use crate::client::Failure;
-use crate::util::terminal::{escape_json, escape_line, escape_text};
+use crate::client::{Failure, eprint, print};
+use crate::util::terminal::{escape_json, escape_line};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
@@ -47,26 +46,6 @@ pub fn report(failure: &Failure, format: Format) -> ExitCode {
     };
     eprint(&format!("{text}\n"));
     ExitCode::from(failure.exit_code())
-}
-
-/// Writes to stderr. Errors are ignored, because there is nowhere to report them.
-pub fn eprint(text: &str) {
-    let _ = std::io::stderr().write_all(escape_text(text).as_bytes());
-}
-
-/// Writes to stdout and flushes, so that the reader of a pipe sees each event as it happens.
-/// A closed pipe (`| head`) is not an error.
-pub fn print(text: &str) -> Result<(), Failure> {
-    let mut out = std::io::stdout().lock();
-    match out
-        .write_all(escape_text(text).as_bytes())
-        .and_then(|()| out.flush())
-    {
-        Err(error) if error.kind() != std::io::ErrorKind::BrokenPipe => {
-            Err(Failure::failed("write to stdout", &error))
-        }
-        _ => Ok(()),
-    }
 }
 
 /// Prints `value` as a single line of JSON.

@@ -11,7 +11,7 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use crate::model::addresses::{AddressKey, Assignment, Attempt, Observation, ReachedAddresses};
-use crate::net::url_check::{UrlChecker, UrlError, UrlResponse};
+use crate::net::probe::{Identity, ProbeFailure, Step, UrlChecker};
 use crate::util::locks::Locked;
 
 /// An address that has started to fail is requested this many times per interval.
@@ -73,7 +73,7 @@ impl AddressChecks {
         let test = async |(url, region): (String, String)| {
             let attempt = match &checker {
                 Ok(checker) => self.judge(checker.request(&url).await, &region),
-                Err(error) => Attempt::Failed(error.message.clone()),
+                Err(error) => Attempt::Failed(error.to_string()),
             };
             (AddressKey::of(&url), self.record(url, region, attempt))
         };
@@ -98,7 +98,7 @@ impl AddressChecks {
     }
 
     /// Any response of `region` counts as reached, whatever its status.
-    fn judge(&self, response: Result<UrlResponse, UrlError>, region: &str) -> Attempt {
+    fn judge(&self, response: Result<Identity, ProbeFailure>, region: &str) -> Attempt {
         match response.map(|it| (it.region, it.status)) {
             Ok((Some(name), _)) if name == region => Attempt::Reached,
             Ok((Some(name), _)) => Attempt::LedTo(name),
@@ -107,10 +107,10 @@ impl AddressChecks {
             )),
             Err(error) => {
                 // The operator may add the missing CA to the system's roots.
-                if error.is_certificate_rejected {
+                if error.step == Step::Tls {
                     self.0.locked().checker = None;
                 }
-                Attempt::Failed(error.message)
+                Attempt::Failed(error.to_string())
             }
         }
     }

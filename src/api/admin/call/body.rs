@@ -35,6 +35,11 @@ impl<T> FromRequest<Api> for UnreadBody<T> {
 }
 
 impl<T: DeserializeOwned> UnreadBody<T> {
+    /// Returns the raw body, for a handler that reports its errors in other words.
+    pub fn into_inner(self) -> axum::body::Body {
+        self.0
+    }
+
     pub async fn read(self) -> Result<T, ApiError> {
         self.read_up_to(MAX_BODY_BYTES).await
     }
@@ -69,20 +74,3 @@ impl<T: DeserializeOwned> UnreadBody<T> {
         })
     }
 }
-
-/// Applies one field of a partial update: an omitted value leaves `field` unchanged.
-pub fn update_field<T>(field: &mut T, value: Option<T>) {
-    if let Some(value) = value {
-        *field = value;
-    }
-}
-
-/// Like [`update_field`], for fields that have the same name in a request and in the settings.
-macro_rules! update_fields {
-    ($settings:expr, $request:ident: $($field:ident),+) => {
-        $(if let Some(value) = $request.$field {
-            $settings.$field = value.into();
-        })+
-    };
-}
-pub(crate) use update_fields;

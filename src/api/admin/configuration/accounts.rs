@@ -50,7 +50,7 @@ impl Kind for GroupSpec {
     }
 
     fn key(name: &str) -> Vec<u8> {
-        keys::group(name)
+        keys::group(name).into()
     }
 
     fn describe(record: &pb::GroupRecord, _: &Placeholders) -> GroupSpec {
@@ -250,7 +250,7 @@ impl Kind for UserSpec {
     }
 
     fn key(name: &str) -> Vec<u8> {
-        keys::account(name)
+        keys::account(name).into()
     }
 
     fn dependents(view: &View, name: &str) -> io::Result<Option<String>> {
@@ -339,7 +339,7 @@ impl Kind for RobotSpec {
     }
 
     fn key(name: &str) -> Vec<u8> {
-        keys::account(name)
+        keys::account(name).into()
     }
 
     fn describe(

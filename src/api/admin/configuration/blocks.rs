@@ -10,7 +10,7 @@ use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
 use crate::model::wire::Wire;
-use crate::state::machine::images::blocks::BlockRecord;
+use crate::state::json_records::BlockRecord;
 use crate::state::{View, keys};
 
 const MAX_REASON_BYTES: usize = 500;
@@ -26,7 +26,7 @@ impl Kind for BlockSpec {
 
     fn key(name: &str) -> Vec<u8> {
         name.parse()
-            .map(|digest| keys::block(&digest))
+            .map(|digest| keys::block(&digest).into())
             .unwrap_or_default()
     }
 

@@ -72,7 +72,7 @@ impl Kind for CiSpec {
     }
 
     fn key(name: &str) -> Vec<u8> {
-        keys::account(name)
+        keys::account(name).into()
     }
 
     fn describe(

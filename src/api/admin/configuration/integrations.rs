@@ -140,7 +140,7 @@ impl Kind for UpstreamSpec {
     }
 
     fn key(name: &str) -> Vec<u8> {
-        keys::upstream(name)
+        keys::upstream(name).into()
     }
 
     fn describe(stored: &Self::Record, placeholders: &Placeholders) -> UpstreamSpec {
@@ -328,7 +328,7 @@ impl Kind for WebhookSpec {
     }
 
     fn key(name: &str) -> Vec<u8> {
-        keys::webhook(name)
+        keys::webhook(name).into()
     }
 
     fn describe(record: &pb::WebhookRecord, placeholders: &Placeholders) -> WebhookSpec {
@@ -409,7 +409,7 @@ impl Kind for ScannerSpec {
     }
 
     fn key(name: &str) -> Vec<u8> {
-        keys::scanner(name)
+        keys::scanner(name).into()
     }
 
     fn describe(scanner: &Scanner, placeholders: &Placeholders) -> ScannerSpec {

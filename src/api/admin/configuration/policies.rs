@@ -133,7 +133,7 @@ impl Kind for PolicySpec {
     }
 
     fn key(name: &str) -> Vec<u8> {
-        keys::policy(name)
+        keys::policy(name).into()
     }
 
     fn describe(stored: &Stored, _: &Placeholders) -> PolicySpec {

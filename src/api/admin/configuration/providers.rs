@@ -85,7 +85,7 @@ impl Kind for ProviderSpec {
     }
 
     fn key(name: &str) -> Vec<u8> {
-        keys::provider(name)
+        keys::provider(name).into()
     }
 
     fn describe((record, networks): &Stored, placeholders: &Placeholders) -> ProviderSpec {

@@ -43,7 +43,7 @@ impl Kind for ReplicationSpec {
     }
 
     fn key(name: &str) -> Vec<u8> {
-        keys::replication_rule(name)
+        keys::replication_rule(name).into()
     }
 
     fn describe(record: &pb::ReplicationSettings, placeholders: &Placeholders) -> ReplicationSpec {

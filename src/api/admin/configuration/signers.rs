@@ -88,7 +88,7 @@ impl Kind for SignerSpec {
     }
 
     fn key(name: &str) -> Vec<u8> {
-        keys::signer(name)
+        keys::signer(name).into()
     }
 
     fn describe(signer: &KeylessSigner, placeholders: &Placeholders) -> SignerSpec {

@@ -20,7 +20,7 @@ use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::{RegionName, Role};
 use crate::model::wire::Wire;
 use crate::net::certs::JoinToken;
-use crate::state::machine::members::region_settings::RegionSettings;
+use crate::state::json_records::RegionSettings;
 use crate::state::query::NodeInfo;
 
 pub fn routes() -> Vec<Route> {

@@ -14,7 +14,7 @@ use crate::cluster::enrollment::signing_ca;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::wire::Wire;
-use crate::state::machine::members::region_settings::RegionSettings;
+use crate::state::json_records::RegionSettings;
 
 const ACTION: &str = "region-replace";
 
