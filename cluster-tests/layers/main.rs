@@ -13,15 +13,19 @@ use imports::Imports;
 
 const ARCHITECTURE: &str = include_str!("../../docs/development/architecture.md");
 
+const FOUNDATIONS: [&str; 4] = ["model", "util", "audit", "flow"];
+
 /// Code that may use fewer modules than the diagram allows, with the ones that it may use in addition
-/// to `model`, `util` and its own top-level module.
+/// to [`FOUNDATIONS`] and its own top-level module.
 const RESTRICTED: &[(&str, &[&str])] = &[
     ("api/console", &[]),
     ("api/distribution", &["auth", "registry"]),
     ("api/ops.rs", &["registry"]),
     (
         "cli",
-        &["agent", "api", "auth", "blobs", "net", "node", "transfer"],
+        &[
+            "agent", "api", "auth", "blobs", "client", "net", "node", "transfer",
+        ],
     ),
     ("node/backup", &["blobs", "consensus", "db", "net", "state"]),
     ("node/config", &["blobs", "consensus", "net"]),
@@ -112,7 +116,7 @@ fn modules_use_only_lower_layers() {
         }
         let mut allowed = below(&module);
         if let Some((_, only)) = RESTRICTED.iter().find(|(path, _)| name.starts_with(path)) {
-            allowed.retain(|module| only.contains(module) || ["model", "util"].contains(module));
+            allowed.retain(|module| only.contains(module) || FOUNDATIONS.contains(module));
         }
         // A `crate::{..}` group is a violation too.
         for used in used(&text) {

@@ -30,3 +30,5 @@ pub(crate) use directory::lock_data_dir;
 #[cfg(test)]
 pub(crate) use error::NodeError;
 pub(crate) use run::run;
+
+pub(crate) use crate::state::keyring::Keyring;

@@ -174,7 +174,7 @@ macro_rules! object_settings {
         impl $crate::api::types::settings::Update for $request {
             type Spec = $spec;
 
-            fn apply_to(self, spec: &mut $spec, secrets: &mut $crate::api::types::SecretValues) {
+            fn apply_to(self, spec: &mut $spec, secrets: &mut $crate::api::types::settings::SecretValues) {
                 $($crate::api::types::settings::apply(&mut spec.$field, self.$name, secrets, $set);)+
             }
         }

@@ -21,9 +21,9 @@ use crate::client::{Failure, Progress, error_chain};
 use crate::model::topology::RegionName;
 use crate::net::certs::{FileError, write_private};
 use crate::node;
+use crate::node::Keyring;
 use crate::node::backup;
 use crate::node::backup::{Keys, Restored};
-use crate::state::keyring::Keyring;
 
 #[derive(Debug, clap::Args)]
 pub struct Args {
