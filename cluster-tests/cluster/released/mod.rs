@@ -369,6 +369,8 @@ fn operation_breaking_changes(
     for (name, released) in &released_params {
         let location = format!("{location}: {name}");
         match current_params.get(name) {
+            // 0.8.0 documented every query parameter as a string, whatever values it accepted.
+            Some(_) if released["in"] == "query" && released["schema"]["type"] == "string" => {}
             Some(current) => {
                 let (released, current) = (&released["schema"], &current["schema"]);
                 breaks.extend(versions.breaking_changes(

@@ -119,7 +119,7 @@ impl PullPolicies {
 
 /// Adds a signer and a block through `region`, as commands in even rounds and as configuration steps
 /// in odd ones. Every region must then enforce those of all rounds.
-async fn check_extensions(cluster: &Cluster, region: usize, round: usize) {
+async fn check_signers_and_blocks(cluster: &Cluster, region: usize, round: usize) {
     let (client, name) = (cluster.client(region), format!("keyless{round}"));
     let (mut signer, block) = (keyless::signer(), json!({"reason": "INC-1"}));
     signer["prefix"] = json!(name);
@@ -165,14 +165,25 @@ async fn check_extensions(cluster: &Cluster, region: usize, round: usize) {
             assert_eq!(pull(&client, &name, "v1").await.0, 200);
         }
     }
-    // The records of the other regions come from a peer call.
-    let records = client
-        .json(&format!("/api/v1/pulls/{name}:v1"))
-        .await
-        .unwrap();
     for i in REGIONS {
-        let region = json!(cluster.name(i)).to_string();
-        assert!(records["pulls"].to_string().contains(&region), "{records}");
+        check_merged_views(cluster, i, &name).await;
+    }
+}
+
+/// Checks that `region` reads the pull records, audit log and status of every region, whichever
+/// release each runs. Every region must have served `repository:v1`.
+async fn check_merged_views(cluster: &Cluster, region: usize, repository: &str) {
+    let client = cluster.client(region);
+    let pulls = format!("/api/v1/pulls/{repository}:v1");
+    let records = client.json(&pulls).await.unwrap();
+    let audit = client.json("/api/v1/audit?all_nodes=true").await.unwrap();
+    let status = cluster.status(region).await.unwrap();
+    assert_eq!(audit["gaps"], json!([]), "{}", audit["gaps"]);
+    for name in REGIONS.map(|i| cluster.name(i)) {
+        let quoted = json!(name).to_string();
+        assert!(records["pulls"].to_string().contains(&quoted), "{records}");
+        assert!(audit["regions"].to_string().contains(&quoted), "{name}");
+        assert!(status["serving"][name].is_object(), "{status}");
     }
 }
 
@@ -214,9 +225,10 @@ async fn upgrade_with_rollback(
     let new = node_binary();
     let mut steps = vec![(0, &new), (1, &new), (1, old), (0, old)];
     steps.extend(REGIONS.map(|i| (i, &new)));
+    let last_round = steps.len();
     let policies = PullPolicies::set(cluster).await;
     push_base(cluster, "rebuilt", &rebuilt_image(0)).await;
-    check_extensions(cluster, 0, 0).await;
+    check_signers_and_blocks(cluster, 0, 0).await;
     for (step, (i, binary)) in steps.into_iter().enumerate() {
         let release = if *binary == new { "new" } else { "old" };
         println!("  {} to the {release} release", cluster.name(i));
@@ -225,7 +237,7 @@ async fn upgrade_with_rollback(
         cluster.set_region_env(i, mode.into_iter().collect());
         restart(cluster, load, i).await;
         check_rebuilt_layer(cluster, i, step + 1).await;
-        check_extensions(cluster, i, step + 1).await;
+        check_signers_and_blocks(cluster, i, step + 1).await;
         policies.check(cluster, i, &format!("v{step}")).await;
         wait_for_same_state(cluster).await;
     }
@@ -234,6 +246,8 @@ async fn upgrade_with_rollback(
     let version = format!("cluster version {COMMAND_VERSION}");
     assert!(finalized.starts_with(&version), "{finalized}");
     load.wait_for_pushes(10).await;
+    check_signers_and_blocks(cluster, 0, last_round + 1).await;
+    check_signers_and_blocks(cluster, 1, last_round + 2).await;
     policies.check(cluster, 0, "finalized").await;
     wait_for_same_state(cluster).await;
 }
