@@ -216,7 +216,8 @@ impl Client {
         request: E,
         header_timeout: Duration,
     ) -> Result<Option<Response>, Failure> {
-        let request = self.request(E::METHOD, &format!("{server}{}", request.target()));
+        let (path, _) = encode(&request)?;
+        let request = self.request(E::METHOD, &format!("{server}{path}"));
         match tokio::time::timeout(header_timeout, request.send()).await {
             Ok(Ok(response)) if response.status().is_success() => Ok(Some(response)),
             Ok(Ok(response)) => {
@@ -264,18 +265,16 @@ impl Client {
         &self,
         request: &E,
     ) -> BoxFuture<'_, Result<BufferedResponse, Failure>> {
-        let body = request.body().map(serde_json::to_value).transpose();
         // Boxed, so that reqwest's future is not part of every command's.
-        Box::pin(self.try_servers(E::METHOD, request.target(), body))
+        Box::pin(self.try_servers(E::METHOD, encode(request)))
     }
 
     async fn try_servers(
         &self,
         method: Method,
-        path: String,
-        body: serde_json::Result<Option<Value>>,
+        encoded: Result<(String, Option<Value>), Failure>,
     ) -> Result<BufferedResponse, Failure> {
-        let body = body.map_err(|error| Failure::failed("encode the request", &error))?;
+        let (path, body) = encoded?;
         let mut errors = Vec::new();
         let mut causes = Vec::new();
         let mut proxy_hint = None;
@@ -333,6 +332,19 @@ impl Client {
         unavailable
             .ok_or_else(|| no_response(&errors.join("; "), connection_hint(&causes).or(proxy_hint)))
     }
+}
+
+/// Returns the path with the query, and the body of `request`.
+fn encode<E: Endpoint>(request: &E) -> Result<(String, Option<Value>), Failure> {
+    if let Some(argument) = request.relative_argument() {
+        return Err(Failure::refused(
+            format!("invalid name {argument:?}"),
+            "write the full name, without `.` or `..` as a path component",
+        ));
+    }
+    let body = request.body().map(serde_json::to_value).transpose();
+    let body = body.map_err(|error| Failure::failed("encode the request", &error))?;
+    Ok((request.target(), body))
 }
 
 /// Returns the failure for a write whose response was lost. It is not transient, so nothing retries it.
@@ -549,6 +561,21 @@ mod tests {
             status_failure("", StatusCode::NOT_FOUND, b"").api_code(),
             None
         );
+    }
+
+    #[test]
+    fn a_relative_name_is_refused() {
+        for (name, is_valid) in [
+            ("..", false),
+            ("nope/../team", false),
+            ("./team", false),
+            ("a..b/.c", true),
+        ] {
+            let request = crate::api::endpoints::GetWebhook {
+                name: name.to_owned(),
+            };
+            assert_eq!(encode(&request).is_ok(), is_valid, "{name}");
+        }
     }
 
     #[test]

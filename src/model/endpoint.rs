@@ -3,11 +3,27 @@
 //! An endpoint is one type. Its value is a request, and its constants and associated types are all
 //! that the router, the OpenAPI document and the clients know about it.
 
+use std::borrow::Cow;
+
 use http::Method;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use schemars::JsonSchema;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
+
+/// The bytes that are escaped in an argument: all but those of names, references and patterns.
+const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC
+    .remove(b'.')
+    .remove(b'_')
+    .remove(b'-')
+    .remove(b':')
+    .remove(b'@')
+    .remove(b'*')
+    .remove(b',')
+    .remove(b'+')
+    .remove(b'$');
+const ESCAPED_IN_WILDCARD: &AsciiSet = &ESCAPED.remove(b'/');
 
 /// The permission that an endpoint requires, which the router enforces. A denial is audited as the
 /// variant's action. The repository or prefix is the endpoint's path parameter.
@@ -98,6 +114,14 @@ pub trait Endpoint: Sized + 'static {
         None
     }
 
+    /// Returns an argument that no path can carry, because URL parsers resolve `.` and `..` even if
+    /// they are escaped. The request would then name another object.
+    fn relative_argument(&self) -> Option<&str> {
+        let is_relative = |part: &str| matches!(part, "." | "..");
+        let mut arguments = self.arguments().into_iter();
+        arguments.find(|argument| argument.split('/').any(is_relative))
+    }
+
     /// Returns the path and the query string of this request.
     fn target(&self) -> String {
         let query = serde_json::to_value(self.query()).expect("a query has only strings as keys");
@@ -108,8 +132,15 @@ pub trait Endpoint: Sized + 'static {
 fn target(template: &str, arguments: &[&str], query: &Value) -> String {
     let mut arguments = arguments.iter();
     let segments = template.split('/').map(|segment| {
-        let argument = segment.starts_with('{').then(|| arguments.next());
-        argument.flatten().copied().unwrap_or(segment)
+        let escaped = if segment.starts_with("{*") {
+            ESCAPED_IN_WILDCARD
+        } else {
+            ESCAPED
+        };
+        match segment.starts_with('{').then(|| arguments.next()).flatten() {
+            Some(argument) => utf8_percent_encode(argument, escaped).into(),
+            None => Cow::Borrowed(segment),
+        }
     });
     let path = Vec::from_iter(segments).join("/");
     let mut pairs = form_urlencoded::Serializer::new(String::new());
@@ -131,7 +162,7 @@ fn target(template: &str, arguments: &[&str], query: &Value) -> String {
 }
 
 /// Declares endpoints. Each becomes a struct with a `String` field for each path parameter, and with
-/// the fields `query` and `body` if it has them. A client validates the path parameters itself.
+/// the fields `query` and `body` if it has them.
 macro_rules! endpoints {
     ($(
         $name:ident: $method:ident $path:literal {
@@ -201,5 +232,19 @@ mod tests {
             target(template, &arguments, &query),
             format!("{path}?force=true&limit=5&name=a%26b%3Dc&name=d+e")
         );
+    }
+
+    #[test]
+    fn an_argument_cannot_end_the_path_or_add_a_segment() {
+        for (argument, name, wildcard) in [
+            ("team#old", "team%23old", "team%23old"),
+            ("team?x", "team%3Fx", "team%3Fx"),
+            ("te%61m", "te%2561m", "te%2561m"),
+            ("a\\b\tc", "a%5Cb%09c", "a%5Cb%09c"),
+            ("a/*@sha256:0,1", "a%2F*@sha256:0,1", "a/*@sha256:0,1"),
+        ] {
+            let found = target("/{name}/{*wildcard}", &[argument; 2], &json!(null));
+            assert_eq!(found, format!("/{name}/{wildcard}"));
+        }
     }
 }

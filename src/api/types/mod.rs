@@ -56,7 +56,7 @@ pub(crate) use scanners::*;
 pub(crate) use scrub::*;
 pub(crate) use search::*;
 pub(crate) use secret_ref::*;
-pub(crate) use settings::{SecretValues, Update};
+pub(crate) use settings::Update;
 pub(crate) use signers::*;
 pub(crate) use transfers::*;
 pub(crate) use upgrade::*;
