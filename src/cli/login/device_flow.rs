@@ -30,7 +30,7 @@ pub async fn sign_in(
     format: Format,
 ) -> Result<Client, Failure> {
     let client = connection.open()?.with_credential(Credential::None).quiet();
-    let provider: String = form_urlencoded::byte_serialize(provider.as_bytes()).collect();
+    let provider = provider.to_owned();
     let start = StartDeviceSignIn {
         provider: provider.clone(),
     };
