@@ -5,7 +5,7 @@ import { test } from 'node:test';
 import { accessible } from './browser.mjs';
 import { REGIONS } from './cluster.mjs';
 import { contains, overlaps, pairs } from './geometry.mjs';
-import { PLACES, addCondition, healthyStatus, placeOf } from './statuses.mjs';
+import { PLACES, addCondition, healthyStatus, placeOf, shareOf } from './statuses.mjs';
 
 const CITIES = Object.keys(PLACES);
 /** Names of the maximum length, with the widest letters and no place to wrap. */
@@ -16,6 +16,7 @@ function troubledStatus(names, cities) {
   const status = healthyStatus(names);
   status.regions.forEach((region, index) => (region.place = placeOf(cities[index % cities.length])));
   status.regions[1].blobs_missing = 1_234_567;
+  status.regions[1].share = shareOf(4, 6, 6000);
   addCondition(status, 'registry_certificate_invalid', { region: names[1], pulls: 'no', pushes: 'no', cause: 'certificate' });
   status.broken_links = [{ from: names[0], to: names[1], relays: [names[2]] }];
   return status;
@@ -98,10 +99,11 @@ export function overviewTests({ current, row, remember }) {
 
   test('a backfill shows what the region lacks, and a transfer only until it ends', async () => {
     const { page } = current(), status = healthyStatus(['ashburn', 'frankfurt', 'singapore']);
-    Object.assign(status.regions[2], { blobs_held: 3, blobs_missing: 7 });
+    Object.assign(status.regions[2], { blobs_held: 3, blobs_missing: 7, share: shareOf(3, 7, 180) });
     let bytes = 0, step = 1 << 20;
     await show(() => ({ ...status, traffic: [{ from: 'singapore', to: 'ashburn', bytes: 5 }, { from: 'ashburn', to: 'singapore', bytes: bytes += step }] }));
     await label('singapore').getByText('lacks 7 blobs').waitFor();
+    for (const name of ['30%', '3 min']) await row('Regions', 'singapore').getByRole('cell', { name, exact: true }).waitFor();
     await page.locator('.legend').getByText(/Transferring .*\/s/).waitFor();
     assert.equal(await page.locator('.picture .edge').count(), 1);
     assert.match(await page.locator('.arrowhead').getAttribute('transform'), /rotate\(-?\d\d?\./, 'the arrow points east');

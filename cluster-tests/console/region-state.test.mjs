@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { describeRegion } from '../../src/api/console/app/region-state.js';
-import { addCondition, healthyStatus } from './statuses.mjs';
+import { addCondition, healthyStatus, shareOf } from './statuses.mjs';
 
 const set = fields => (_, region) => Object.assign(region, fields);
 const about = (code, options) => status => addCondition(status, code, { region: 'b', ...options });
@@ -20,8 +20,16 @@ const CASES = {
   'a learner': ['ok: up to date, complete', set({ role: 'learner' })],
   'a witness': ['ok: up to date, stores no blobs', witness],
   'a remote learner': ['ok: up to date, cache only', set({ role: 'learner', blobs_held: 0 }), status => (status.remote_regions.b = 0)],
-  'a region that policies exempt from some blobs': ['ok: up to date, complete by policy', set({ blobs_held: 4 })],
-  'a region that policies exempt from all blobs': ['ok: up to date, no blobs required', set({ blobs_held: 0 })],
+  'a region that policies exempt from some blobs': ['ok: up to date, 40% stored', set({ share: shareOf(4) })],
+  'a region that policies exempt from all blobs': ['ok: up to date, 0% stored', set({ share: shareOf(0) })],
+  'a region that lacks one tiny blob': ['ok: up to date, 99% stored', set({ share: { ...shareOf(9), ratio: 0.9999 } })],
+  'an empty registry': ['ok: up to date, no blobs yet', set({ share: { ...shareOf(10), stored_blobs: 0, total_blobs: 0 } })],
+  'a status without shares': ['unknown: metadata up to date, completeness unknown', set({ share: undefined })],
+  'a region that is behind': ['syncing: metadata up to date, lacks 6 blobs, 40% stored, 3 min behind', set({ share: shareOf(4, 6, 180) })],
+  'a backlog of unknown age': ['syncing: metadata up to date, lacks 6 blobs, 40% stored', set({ share: shareOf(4, 6, null) })],
+  'an unreachable region that is behind': ['critical: unreachable, lacks 6 blobs, 3 min behind', set({ state: 'unreachable', share: shareOf(4, 6, 180) })],
+  'a first fill': ['syncing: filling: 2 of 5 images, metadata up to date, lacks 6 blobs, 40% stored, 9 s behind',
+    set({ first_fill: { done_images: 2, total_images: 5 }, share: shareOf(4, 6, 9) })],
   'a region during the backfill of another': ['ok: up to date, complete', status => Object.assign(status.regions[2], { blobs_held: 1, blobs_missing: 9 })],
   'a small lag': ['ok: 3 entries behind, complete', set({ lag: 3 })],
   'a backfill': ['syncing: metadata up to date, lacks 6 blobs', set({ blobs_held: 4, blobs_missing: 6 })],

@@ -7,10 +7,16 @@ export const PLACES = {
 
 export const placeOf = city => PLACES[city] ? { latitude: PLACES[city][0], longitude: PLACES[city][1] } : null;
 
+/** Returns the share of a region that stores `stored` of ten blobs of equal size, and awaits `pending` ones. */
+export const shareOf = (stored, pending = 0, behindSeconds = 0) => ({
+  ratio: stored / 10, stored_blobs: stored, total_blobs: 10, pending_blobs: pending, pending_bytes: 100 * pending, behind_seconds: behindSeconds,
+});
+
 /** Returns a healthy status in which the first region responds and leads. A region has a location if its name is in `PLACES`. */
 export function healthyStatus(names) {
   const region = name => ({
     name, role: 'voter', state: 'up', place: placeOf(name), lag: 0, blobs_held: 10, bytes_held: 1000, blobs_missing: 0, sole_copies: 0,
+    share: shareOf(10),
     round_trips_ms: Object.fromEntries(names.filter(other => other !== name).map(other => [other, 12.5])),
     version: '0.8.0', nodes: [{ id: name, state: 'up', stalled_volumes: [] }],
   });

@@ -18,7 +18,7 @@ use crate::cli::connection::Connection;
 use crate::cli::connection_check;
 use crate::cli::output;
 use crate::cli::output::Format;
-use crate::client::{Client, Failure};
+use crate::client::{Client, Failure, Progress};
 use crate::model::conditions::{Code, codes};
 use crate::model::service::Availability;
 use crate::net::server::admin_socket::socket_path;
@@ -36,7 +36,8 @@ pub struct Args {
     /// Exit with code 1 if the cluster is not healthy
     #[arg(long, conflicts_with_all = ["wait_healthy", "round_trips", "traffic"])]
     check: bool,
-    /// Wait until the cluster is healthy and no blob is under-replicated; exit with code 1 on timeout
+    /// Wait until the cluster is healthy, no blob is under-replicated and every new region has finished its
+    /// first fill; exit with code 1 on timeout
     #[arg(long)]
     wait_healthy: bool,
     /// With `--wait-healthy` or `--check`, also require that at least this many regions are up
@@ -100,13 +101,17 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
     };
     let is_ready = |report: &StatusReport| {
         let status = &report.status;
-        status.healthy && is_replicated(report) && Some(regions_up(status)) >= args.regions
+        status.healthy
+            && is_replicated(report)
+            && first_fills(report).is_none()
+            && Some(regions_up(status)) >= args.regions
     };
+    let mut progress = Progress::new("waiting");
     let (mut previous, mut may_warn) = (None, format == Format::Table);
     let report = loop {
         let result = fetch_status(&client, deadline).await;
         match result {
-            Ok(report) if is_ready(&report) => break report,
+            Ok(report) if is_ready(&report) => break Ok(report),
             _ if Instant::now() + POLL_INTERVAL < deadline => {
                 if let Err(failure) = &result
                     && failure.is_refused()
@@ -118,19 +123,31 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
                     ));
                 }
                 previous = result.ok();
+                match previous.as_ref().and_then(first_fills) {
+                    Some(fills) if format == Format::Table => progress.update(&fills),
+                    _ => progress.finish(),
+                }
                 tokio::time::sleep(POLL_INTERVAL).await
             }
             // The last request has little time.
-            result => break result.or_else(|failure| previous.ok_or(failure))?,
+            result => break result.or_else(|failure| previous.ok_or(failure)),
         }
     };
+    progress.finish();
+    let report = report?;
     format.show(&report, render_report)?;
     let status = &report.status;
     if is_ready(&report) {
         return Ok(());
     }
     let timeout = args.timeout;
-    Err(if status.healthy && !is_replicated(&report) {
+    let fills = first_fills(&report).filter(|_| status.healthy);
+    Err(if let Some(fills) = fills {
+        Failure::other(
+            format!("timed out after {timeout:?} during the {fills}"),
+            "the fill continues in the background; wait again with a longer `--timeout`, or let the region take clients now with `roadstead region end-wait REGION`",
+        )
+    } else if status.healthy && !is_replicated(&report) {
         Failure::other(
             format!(
                 "timed out after {timeout:?} with at least {} blob(s) still under-replicated",
@@ -152,6 +169,23 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
             status,
         )
     })
+}
+
+/// Describes the progress of the new regions that wait for their first fill, if there are any.
+fn first_fills(report: &StatusReport) -> Option<String> {
+    let fills = report.status.regions.iter().filter_map(|region| {
+        let fill = region.first_fill.as_ref()?;
+        Some(format!(
+            "{} ({} of {} images)",
+            region.name, fill.done_images, fill.total_images
+        ))
+    });
+    let fills = Vec::from_iter(fills);
+    if fills.is_empty() {
+        // A node of release 0.8.0 passes on the condition, but not the progress.
+        return has(report, codes::FIRST_FILL).then(|| "first fill of a new region".to_owned());
+    }
+    Some(format!("first fill of {}", fills.join(", ")))
 }
 
 fn has(report: &StatusReport, code: Code) -> bool {
@@ -209,6 +243,13 @@ fn render_report(report: &StatusReport) -> String {
         .optional("ROUND TRIP", round_trip)
         .optional("DISK FREE", |region| region.disk_free.map(output::bytes))
         .column("BLOBS MISSING", |region| region.blobs_missing)
+        .optional("STORED", |region| {
+            Some(format!("{}%", region.share.as_ref()?.percent()))
+        })
+        .optional("BEHIND", |region| {
+            let seconds = region.share.as_ref()?.behind_seconds;
+            seconds.map(output::approximate_duration)
+        })
         .render();
     let mut text = format!("{}\n\n{table}", summary_line(report));
     let reasons = status.reasons.iter().map(|reason| ("not healthy", reason));
@@ -247,7 +288,10 @@ fn render_report(report: &StatusReport) -> String {
         text.push('\n');
     }
     text.push_str(&render_last_backups(status));
-    text.push_str(&render_last_drills(&report.last_drills));
+    text.push_str(&render_last_drills(
+        &report.last_drills,
+        &report.refused_drills,
+    ));
     text
 }
 
@@ -285,20 +329,32 @@ fn render_last_backups(status: &Status) -> String {
 }
 
 /// Formats the last drill of each region, and then names the regions that have never had one.
-fn render_last_drills(drills: &BTreeMap<String, Option<LastDrill>>) -> String {
+fn render_last_drills(
+    drills: &BTreeMap<String, Option<LastDrill>>,
+    refusals: &BTreeMap<String, LastDrill>,
+) -> String {
     let (mut text, mut never) = (String::new(), Vec::new());
     for (region, drill) in drills {
+        let refusal = refusals.get(region).map(|refused| {
+            let time = output::time(refused.began_ms);
+            format!("{time} UTC, {} REFUSED; before that: ", refused.scenario)
+        });
         let Some(drill) = drill else {
-            never.push(region.as_str());
+            match refusal {
+                Some(refusal) => text += &format!("last drill of {region}: {refusal}never\n"),
+                None => never.push(region.as_str()),
+            }
             continue;
         };
+        let refusal = refusal.unwrap_or_default();
         let result = match (drill.passed, drill.checks_not_tested) {
+            (false, _) if drill.aborted => "ABORTED".to_owned(),
             (false, _) => "FAILED".to_owned(),
             (true, 0) => "passed".to_owned(),
             (true, count) => format!("passed with {count} check(s) not tested"),
         };
         let (scenario, time) = (&drill.scenario, output::time(drill.began_ms));
-        text += &format!("last drill of {region}: {time} UTC, {scenario} {result}\n");
+        text += &format!("last drill of {region}: {refusal}{time} UTC, {scenario} {result}\n");
     }
     if !never.is_empty() {
         text += &format!("last drill of {}: never\n", never.join(", "));
@@ -375,6 +431,9 @@ pub fn state(region: &Region) -> String {
     if storage.is_some_and(ObjectStorage::blocks_pushes) {
         text.push_str(", bucket failing");
     }
+    if let (Some(fill), None) = (&region.first_fill, &region.catching_up) {
+        text += &format!(", filling {}/{}", fill.done_images, fill.total_images);
+    }
     let Some(catching_up) = &region.catching_up else {
         return text;
     };
@@ -418,7 +477,9 @@ mod tests {
 
     use super::*;
     use crate::api::admin::sample_status;
-    use crate::api::types::{CatchingUp, CatchingUpBy, ScrubState, StalledVolume, VolumeKind};
+    use crate::api::types::{
+        CatchingUp, CatchingUpBy, FirstFill, ScrubState, Share, StalledVolume, VolumeKind,
+    };
     use crate::model::topology::Role;
 
     fn render(status: &Status) -> String {
@@ -434,6 +495,7 @@ mod tests {
             remote_regions: BTreeMap::new(),
             rollouts: Vec::new(),
             last_drills: BTreeMap::new(),
+            refused_drills: BTreeMap::new(),
             pulls: Some(Availability::Yes),
             pushes: Some(if status.writable {
                 Availability::Yes
@@ -543,20 +605,28 @@ mod tests {
         let mut lost = status(false);
         lost.regions[1] = region("r2", State::Unreachable);
         lost.regions[1].round_trip_ms = None;
+        lost.regions[0].share = Some(Share {
+            ratio: 0.9999,
+            stored_blobs: 9,
+            total_blobs: 10,
+            pending_blobs: 1,
+            pending_bytes: 1,
+            behind_seconds: Some(180),
+        });
         lost.reasons.push("region r2 is unreachable".to_owned());
         let text = render(&lost);
         let lines: Vec<&str> = text.lines().collect();
         assert_eq!(
             lines[2],
-            "REGION  ROLE   STATE        LAG  ROUND TRIP  DISK FREE  BLOBS MISSING"
+            "REGION  ROLE   STATE        LAG  ROUND TRIP  DISK FREE  BLOBS MISSING  STORED  BEHIND"
         );
         assert_eq!(
             lines[3],
-            "r1      voter  up           1    -           1.5 GiB    0"
+            "r1      voter  up           1    -           1.5 GiB    0              99%     3 min"
         );
         assert_eq!(
             lines[4],
-            "r2      voter  unreachable  -    -           1.5 GiB    0"
+            "r2      voter  unreachable  -    -           1.5 GiB    0              -       -"
         );
         assert_eq!(lines[6], "not healthy: region r2 is unreachable");
         lost.repair = Some(Repair {
@@ -603,6 +673,23 @@ mod tests {
         let mut in_maintenance = region("r1", State::Up);
         in_maintenance.out_of_service = Some("maintenance".to_owned());
         assert_eq!(state(&in_maintenance), "up, maintenance");
+    }
+
+    #[test]
+    fn shows_and_awaits_the_first_fill() {
+        let mut report = report(&status(true));
+        assert_eq!(first_fills(&report), None);
+        report.conditions = Some(vec![codes::FIRST_FILL.of_cluster("filling")]);
+        assert_eq!(first_fills(&report).unwrap(), "first fill of a new region");
+        report.status.regions[1].first_fill = Some(FirstFill {
+            done_images: 12,
+            total_images: 100,
+        });
+        assert_eq!(
+            first_fills(&report).unwrap(),
+            "first fill of r2 (12 of 100 images)"
+        );
+        assert_eq!(state(&report.status.regions[1]), "up, filling 12/100");
     }
 
     #[test]

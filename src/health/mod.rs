@@ -6,6 +6,7 @@
 //! that one list. `outage` computes what a further failure would stop.
 
 mod addresses;
+mod backlogs;
 mod catching_up;
 mod checks;
 mod clocks;
@@ -25,6 +26,7 @@ mod replicas;
 mod rivals;
 mod round_trips;
 pub(crate) mod secrets;
+mod shares;
 mod statuses;
 mod stored;
 #[cfg(test)]

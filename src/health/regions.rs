@@ -6,7 +6,7 @@ use crate::health::catching_up::catching_up;
 use crate::health::inputs::StatusInputs;
 use crate::health::locations::region_location;
 use crate::health::round_trips::rounded_ms;
-use crate::health::types::{Node, Region, State};
+use crate::health::types::{FirstFill, Node, Region, State};
 use crate::health::{object_storage, replicas, volumes};
 use crate::model::topology::{NodeId, Role};
 use crate::state::query::{NodeInfo, Placement};
@@ -78,6 +78,13 @@ impl StatusInputs {
             blobs_missing: replica_counts.missing,
             bytes_held: replica_counts.bytes,
             sole_copies: replica_counts.sole,
+            share: self.share(infos[0]),
+            first_fill: active
+                .and_then(|status| status.first_fill.as_ref())
+                .map(|fill| FirstFill {
+                    done_images: fill.done_images,
+                    total_images: fill.total_images,
+                }),
             disk_total: disk.map(|status| status.disk_total),
             disk_free: disk.map(|status| status.disk_free),
             metadata_disk_total: metadata_disk.map(|status| status.meta_total),

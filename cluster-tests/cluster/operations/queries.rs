@@ -240,6 +240,10 @@ async fn where_distinguishes_partial_from_complete_index() {
         message.contains("r2 has 2 of 4 blobs") && !message.contains("r1 has"),
         "{message}"
     );
+    assert!(
+        message.contains("the policy copies=1 puts no replica there"),
+        "{message}"
+    );
     let message = run_failing(&cluster, 0, &[&wait[..], &["r9"]].concat(), 2);
     assert!(message.contains("region r9 does not exist"), "{message}");
     remote.pull("where/app", "arm64", &second).await.unwrap();

@@ -49,6 +49,12 @@ pub struct WhereRegion {
     /// True if the repository's `regions` policy forbids this region to store its blobs.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub excluded: bool,
+    /// True if the region lacks blobs of the image, and background replication will bring all of them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub pending: bool,
+    /// The policy or state because of which the region will not receive some of the blobs that it lacks.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub no_replica_reason: Option<String>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

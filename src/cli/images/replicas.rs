@@ -5,6 +5,7 @@
 //! of a region's blobs that are replicas, and `unconfirmed` means that its numbers may be outdated.
 //! `staleness_ms` is set if the responding region has lost contact with the leader.
 
+use std::collections::BTreeMap;
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -47,11 +48,6 @@ pub(super) fn render_status(status: &Where) -> String {
     let header = ["REGION", "STATE", "BLOBS", "REPLICAS", "BYTES"];
     let rows = status.regions.iter().map(row).collect();
     let mut text = format!("{image}\n{}\n\n", status.digest) + &output::table(&header, rows);
-    let missing = status
-        .regions
-        .iter()
-        .filter(|region| region.state != Extent::Complete && !region.excluded);
-    let missing: Vec<&str> = missing.map(|region| region.name.as_str()).collect();
     // A smaller shortfall can hide behind the blobs that several regions store.
     let held: u64 = status.regions.iter().map(|region| region.blobs_held).sum();
     if status
@@ -67,13 +63,37 @@ pub(super) fn render_status(status: &Where) -> String {
             status.absent_platforms.join(", ")
         );
     }
-    if !missing.is_empty() {
-        text += &format!(
-            "\nnot yet in {}: the policy's replicas are created in the background, and a pull fetches what is missing\n",
-            missing.join(", ")
-        );
+    text + &render_outlook(status) + &output::staleness_warning(status.staleness_ms)
+}
+
+/// Reports which of the regions without the complete image will receive it, and why the others will not.
+fn render_outlook(status: &Where) -> String {
+    let mut groups: BTreeMap<(&str, String), Vec<&str>> = BTreeMap::new();
+    for region in &status.regions {
+        let outlook = match &region.no_replica_reason {
+            _ if region.state == Extent::Complete => continue,
+            Some(reason) => ("not in", format!("{reason}; ")),
+            None if region.excluded => continue,
+            None if region.pending => (
+                "not yet in",
+                "the replicas are created in the background; ".to_owned(),
+            ),
+            None => ("not in", String::new()),
+        };
+        groups.entry(outlook).or_default().push(&region.name);
     }
-    text + &output::staleness_warning(status.staleness_ms)
+    let mut text = String::new();
+    for ((label, reason), regions) in groups {
+        let regions = regions.join(", ");
+        text += &format!("\n{label} {regions}: {reason}a pull fetches the missing blobs\n");
+    }
+    text
+}
+
+/// Returns why replication alone will not end the wait for the region, as a clause to append.
+fn reason_clause(region: &WhereRegion) -> String {
+    let reason = region.no_replica_reason.as_ref();
+    reason.map_or_else(String::new, |reason| format!(", and {reason}"))
 }
 
 pub(super) async fn pin(
@@ -142,7 +162,14 @@ impl ReplicationWait<'_> {
                 .fold(0, u64::saturating_add);
             let names: Vec<&str> = missing.iter().map(|region| region.name.as_str()).collect();
             let names = names.join(",");
-            let message = format!("{} to replicate to {names}", output::bytes(remaining));
+            // A pin creates the replicas that no policy requires.
+            let unplanned = missing
+                .iter()
+                .find(|region| !self.is_pinned && region.no_replica_reason.is_some());
+            let message = match unplanned {
+                Some(region) => format!("{} lacks the image{}", region.name, reason_clause(region)),
+                None => format!("{} to replicate to {names}", output::bytes(remaining)),
+            };
             progress.update_with_eta(remaining, &message);
             if Instant::now() + POLL_INTERVAL >= deadline {
                 progress.finish();
@@ -163,10 +190,14 @@ impl ReplicationWait<'_> {
                     if region.blobs_total == 0 {
                         return format!("{} has none of the index's platforms", region.name);
                     }
-                    format!(
+                    let mut detail = format!(
                         "{} has {} of {} blobs (replicas: {})",
                         region.name, region.blobs_held, region.blobs_total, region.counted
-                    )
+                    );
+                    if !self.is_pinned {
+                        detail += &reason_clause(region);
+                    }
+                    detail
                 });
                 let details: Vec<String> = details.collect();
                 format.show(&response, render_status)?;
@@ -232,7 +263,7 @@ mod tests {
                 {"name": "r1", "state": "complete", "blobs_held": 3, "blobs_total": 3, "counted": 2,
                  "bytes_held": 2048, "bytes_total": 2048},
                 {"name": "r3", "state": "metadata", "blobs_held": 0, "blobs_total": 3, "counted": 0,
-                 "bytes_held": 0, "bytes_total": 2048},
+                 "bytes_held": 0, "bytes_total": 2048, "pending": true},
             ],
             "staleness_ms": null,
         }))
@@ -251,6 +282,20 @@ mod tests {
             "{text}"
         );
         assert_eq!(short_digest(&sample_status().digest), "sha256:0123456789ab");
+    }
+
+    #[test]
+    fn where_promises_only_replicas_that_will_come() {
+        let mut status = sample_status();
+        // Release 0.8.0 reports neither field.
+        status.regions[1].pending = false;
+        let text = render_status(&status);
+        assert!(text.contains("\nnot in r3: a pull fetches"), "{text}");
+        let reason = "the policy copies=1 puts no replica there";
+        status.regions[1].no_replica_reason = Some(reason.to_owned());
+        let text = render_status(&status);
+        assert!(text.contains(&format!("\nnot in r3: {reason};")), "{text}");
+        assert!(!text.contains("background"), "{text}");
     }
 
     #[test]

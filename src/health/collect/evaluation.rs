@@ -13,6 +13,7 @@ use crate::health::collect::gather::observe;
 use crate::health::collect::metrics::Exporter;
 use crate::health::collect::peer_reports::PeerReports;
 use crate::health::collect::sources::Sources;
+use crate::health::collect::watermarks::Watermarks;
 use crate::health::collect::{address_checks, lifetimes};
 use crate::health::inputs::StatusInputs;
 use crate::health::verdict::Verdict;
@@ -46,6 +47,7 @@ struct Evaluation {
     sources: Sources,
     peers: PeerReports,
     exporter: Exporter,
+    watermarks: Watermarks,
     /// The last scan whose lifetimes were stored.
     saved: Option<Arc<Scan>>,
 }
@@ -54,6 +56,7 @@ impl Evaluation {
     fn new(sources: Sources) -> Evaluation {
         Evaluation {
             exporter: Exporter::new(sources.metadata.clone()),
+            watermarks: Watermarks::new(sources.metadata.clone()),
             sources,
             peers: PeerReports::default(),
             saved: None,
@@ -62,7 +65,9 @@ impl Evaluation {
 
     async fn refresh(&mut self) -> io::Result<()> {
         let scan = self.sources.recent_scan().await?;
+        self.watermarks.observe()?;
         let inputs = observe(&self.sources, Some(&scan), &mut self.peers, None).await?;
+        self.watermarks.adopt(&inputs);
         let verdict = inputs.verdict();
         // A peer's digest does not show that it has reached an address for the first time.
         let mut conditions = verdict.conditions.iter();

@@ -8,12 +8,15 @@ use crate::health::verdict::Verdict;
 use crate::model::conditions::{Severity, codes};
 use crate::model::expiry::ExpiryKind;
 use crate::model::service::Availability;
+use crate::util::telemetry::Region;
 
 pub(super) struct Exporter {
     metadata: Metadata,
     /// The labels that were exported before. Their series stay, with the value 0.
     causes: BTreeSet<String>,
     codes: BTreeSet<(String, Severity)>,
+    /// The regions that were members at the last export.
+    regions: BTreeSet<String>,
 }
 
 impl Exporter {
@@ -21,12 +24,15 @@ impl Exporter {
         // A loop that restarts after a panic must not leave the series of its predecessor behind.
         metadata.metrics().serving_problem.clear();
         metadata.metrics().condition.clear();
+        metadata.metrics().region_stored_ratio.clear();
+        metadata.metrics().region_behind_seconds.clear();
         Exporter {
             metadata,
             causes: BTreeSet::from(["quorum".to_owned()]),
             codes: codes::all()
                 .map(|it| (it.name.to_owned(), it.severity))
                 .collect(),
+            regions: BTreeSet::new(),
         }
     }
 
@@ -34,6 +40,31 @@ impl Exporter {
         self.export_service(inputs, verdict);
         self.export_conditions(inputs, verdict);
         self.export_figures(inputs, verdict);
+        self.export_shares(verdict);
+    }
+
+    /// Exports the share and the lag of each region. An unknown value has no series.
+    fn export_shares(&mut self, Verdict { status, .. }: &Verdict) {
+        let metrics = self.metadata.metrics();
+        let members = BTreeSet::from_iter(status.regions.iter().map(|region| region.name.clone()));
+        for name in self.regions.union(&members) {
+            let region = status.regions.iter().find(|region| region.name == *name);
+            let share = region.and_then(|region| region.share.as_ref());
+            let labels = Region { to: name.clone() };
+            let stored = &metrics.region_stored_ratio;
+            if let Some(share) = share {
+                stored.get_or_create(&labels).set(share.ratio);
+            } else {
+                stored.remove(&labels);
+            }
+            let behind = &metrics.region_behind_seconds;
+            if let Some(seconds) = share.and_then(|share| share.behind_seconds) {
+                behind.get_or_create(&labels).set(seconds.cast_signed());
+            } else {
+                behind.remove(&labels);
+            }
+        }
+        self.regions = members;
     }
 
     fn export_service(&mut self, inputs: &StatusInputs, verdict: &Verdict) {

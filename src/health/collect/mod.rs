@@ -12,3 +12,4 @@ mod own_conditions;
 pub(super) mod peer_reports;
 mod scan;
 pub(super) mod sources;
+mod watermarks;

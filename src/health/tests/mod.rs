@@ -4,6 +4,7 @@ mod conditions;
 mod fixtures;
 mod health;
 mod recorded;
+mod shares;
 mod storage;
 
 pub use fixtures::*;

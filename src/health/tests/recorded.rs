@@ -10,6 +10,7 @@ use serde_json::{Value, json};
 use crate::health::inputs::StatusInputs;
 use crate::health::round_trips::RoundTrips;
 use crate::health::tests::fixtures::*;
+use crate::health::tests::shares::{report_watermark, with_share};
 use crate::health::types::PendingJoin;
 use crate::model::addresses::AddressKey;
 use crate::model::conditions::{Code, codes};
@@ -111,6 +112,14 @@ type Fault = fn(&mut StatusInputs);
 const FAULTS: &[(&str, Fault)] = &[
     ("none", |_| ()),
     ("a follower is down", |it| stop(it, &[3])),
+    ("a new region waits for its first fill", |it| {
+        status_of(it, 2).first_fill = Some(pb::FirstFill {
+            done_images: 12,
+            total_images: 100,
+            bytes_left: 3 << 20,
+            ..Default::default()
+        });
+    }),
     ("two regions cannot reach an address", |it| {
         let url = "https://r3.example";
         status_of(it, 3).registry_urls = vec![url.to_owned()];
@@ -139,6 +148,10 @@ const FAULTS: &[(&str, Fault)] = &[
             3,
             json!({"blob_volume_fault": fault, "has_lease": true}),
         );
+    }),
+    ("a scheduled drill is overdue", |inputs| {
+        let drills = std::mem::take(&mut inputs.drills);
+        inputs.drills = drills.with_overdue(["r3".to_owned()].into());
     }),
     ("the leader is down", |it| stop(it, &[1])),
     ("no quorum", |it| stop(it, &[1, 3])),
@@ -297,6 +310,10 @@ const FAULTS: &[(&str, Fault)] = &[
     ("repair has stalled", |it| {
         it.under_replicated = 3;
         status_of(it, 1).is_repair_stalled = Some(true);
+    }),
+    ("a region is behind", |inputs| {
+        *inputs = with_share(&[1, 2, 3, 4], 9, 1);
+        report_watermark(inputs, 2, 10);
     }),
     ("a push is under-replicated", |it| {
         it.under_replicated_pushes = 1;

@@ -107,6 +107,13 @@ pub struct Region {
     pub bytes_held: u64,
     /// Number of referenced blobs whose only replica is in this region.
     pub sole_copies: u64,
+    /// How much of the registry the region stores. Absent if the region is a witness or has not finished its blob
+    /// inventory, or if the responding node is stale or runs a release that does not report it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub share: Option<Share>,
+    /// Progress of a new region's first fill; absent unless the region is waiting for it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub first_fill: Option<FirstFill>,
     pub disk_total: Option<u64>,
     pub disk_free: Option<u64>,
     /// Size of the metadata volume in bytes; null if the region is unreachable or its release does not report it.
@@ -166,6 +173,35 @@ impl Region {
         let active = self.nodes.first();
         active.is_some_and(|node| !node.stalled_volumes.is_empty())
     }
+}
+
+/// How much of the registry a region stores as replicas, whatever the policies, and how far behind it is.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct Share {
+    /// The stored part of the registry's blob bytes, from 0 to 1. It is 1 only if the region has every blob.
+    pub ratio: f64,
+    pub stored_blobs: u64,
+    pub total_blobs: u64,
+    /// Number of blobs that the region lacks, and will receive under the policies.
+    pub pending_blobs: u64,
+    pub pending_bytes: u64,
+    /// How long the oldest pending replica has been due, or 0 if there is none. Null if no node knows that time, or if
+    /// nothing is pending but the region is unreachable or stale.
+    pub behind_seconds: Option<u64>,
+}
+
+impl Share {
+    /// Returns the ratio in percent, rounded down.
+    pub(crate) fn percent(&self) -> u64 {
+        (self.ratio * 100.0) as u64
+    }
+}
+
+/// The images that a new region fetches before it passes the health checks of load balancers.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct FirstFill {
+    pub done_images: u64,
+    pub total_images: u64,
 }
 
 /// The health of a region's bucket.
@@ -380,6 +416,9 @@ pub(crate) struct StatusReport {
     /// The last drill of each region, or null if it has never had one.
     #[serde(default)]
     pub last_drills: BTreeMap<String, Option<LastDrill>>,
+    /// The regions whose latest drill was refused, with that attempt. It is newer than the region's entry in `last_drills`.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub refused_drills: BTreeMap<String, LastDrill>,
     /// The last rollout on each node whose Helm release takes turns. Absent if there is none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rollouts: Vec<Rollout>,
@@ -393,6 +432,9 @@ pub(crate) struct LastDrill {
     /// Start time in milliseconds since the Unix epoch.
     pub began_ms: u64,
     pub passed: bool,
+    /// Whether the drill started, but ended without a result.
+    #[serde(default)]
+    pub aborted: bool,
     pub checks_not_tested: usize,
 }
 

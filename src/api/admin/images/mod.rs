@@ -11,6 +11,7 @@ pub mod deletions;
 pub mod history;
 pub mod holds;
 pub mod names;
+mod outlook;
 pub mod pins;
 pub mod pulls;
 pub mod recycle_bin;

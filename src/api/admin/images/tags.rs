@@ -9,6 +9,7 @@ use crate::api::admin::call::{
     Api, ApiResult, Caller, IMAGE_HINT, MAX_IMAGE_PARTS, PathParam, QueryParams, Route,
     invalid_image, page_size, parse_query, resolve_image_path, route, too_large,
 };
+use crate::api::admin::images::outlook;
 use crate::api::admin::images::tag_page::{TagPage, with_platforms};
 use crate::api::endpoints::{ImagesQuery, ListImages, LocateImage};
 use crate::api::types::{Extent, Images, Where, WhereRegion, WithUsers};
@@ -40,6 +41,11 @@ async fn locate(State(api): State<Api>, path: PathParam) -> ApiResult<WithUsers<
         let blobs = sizes.clone().count() as u64;
         let bytes = sizes.fold(0, u64::saturating_add);
         let copies = view.copies_of(&image)?;
+        let mut outlooks = outlook::by_region(view, &repository, &image.blobs)?;
+        // Replication does not fetch the parts that only an upstream has.
+        for outlook in outlooks.values_mut() {
+            outlook.is_pending &= absent.blobs.is_empty() && absent.manifests.is_empty();
+        }
         let mut platforms = BTreeSet::new();
         for manifest in image.manifests.keys() {
             platforms.extend(view.absent_platforms(&repository, manifest)?);
@@ -50,10 +56,11 @@ async fn locate(State(api): State<Api>, path: PathParam) -> ApiResult<WithUsers<
             absent.manifests.len() as u64,
             platforms,
             copies,
+            outlooks,
             view.clusters_using(&repository, &root)?,
         )))
     });
-    let (blobs_total, bytes_total, absent_manifests, platforms, copies, clusters) =
+    let (blobs_total, bytes_total, absent_manifests, platforms, copies, outlooks, clusters) =
         walked.await?.ok_or_else(|| too_large(&name))?;
     // A node's replica records may be outdated if the leader has declared the node unreachable
     // (`gone`), or if the node has not checked its blob files since it started (`!listed`).
@@ -64,6 +71,12 @@ async fn locate(State(api): State<Api>, path: PathParam) -> ApiResult<WithUsers<
     let region = |(region, copies): (RegionName, Copies)| WhereRegion {
         unconfirmed: unconfirmed.iter().any(|node| node.region == region),
         excluded: !allowed.has(&region),
+        pending: outlooks
+            .get(&region)
+            .is_some_and(|outlook| outlook.is_pending),
+        no_replica_reason: outlooks
+            .get(&region)
+            .and_then(|outlook| outlook.no_replica_reason.clone()),
         name: format!("{region}"),
         state: extent(copies.held, blobs_total + absent_manifests),
         blobs_held: copies.held,

@@ -43,7 +43,8 @@ function Where({ name, canReplicate, status }) {
     ['Region', row => html`<a href="#/regions/${row.name}">${row.name}</a>`],
     ['Status', row => isUnreachable(row) ? html`<${State} is="unreachable" />`
       : html`<${State} is=${row.state}>${{ complete: 'complete', partial: 'partial', metadata: 'metadata only' }[row.state]}<//>
-      ${row.excluded && html`<div class="quiet">excluded by the regions policy</div>`}`],
+      ${row.excluded ? html`<div class="quiet">excluded by the regions policy</div>`
+        : row.no_replica_reason && html`<div class="quiet">${row.no_replica_reason}</div>`}`],
     ['Stored', row => html`<${Bar} part=${row.bytes_held} of=${row.bytes_total} what="Replication progress for ${row.name}" />
       ${' '}${bytes(row.bytes_held)} of ${bytes(row.bytes_total)}`],
     ['Replicas', row => `${row.counted} of ${row.blobs_total} blobs`],

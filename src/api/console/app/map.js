@@ -73,9 +73,9 @@ function Label({ region: { name, role }, description: { level, problems, replica
 
 /**
  * Explains the links that are drawn. Text beside the links could overlap, so the caption has it instead.
- * @param {{ status: Status, links: Link[], descriptions: Description[] }} props
+ * @param {{ status: Status, links: Link[] }} props
  */
-function Legend({ status, links, descriptions }) {
+function Legend({ status, links }) {
   /** @type {(kind: Link['kind'], text: string) => object} */
   const entry = (kind, text) => html`<li><svg width="24" height="8" aria-hidden="true"><path class="edge ${kind}" d="M1,4H24" /></svg> ${text}</li>`;
   const rate = links.reduce((sum, { rates: [forward, backward] }) => sum + forward + backward, 0);
@@ -83,9 +83,7 @@ function Legend({ status, links, descriptions }) {
   return html`<ul class="legend">
     ${rate > 0 && entry('transfer', `Transferring ${bytes(rate)}/s`)}
     ${links.some(({ kind }) => kind === 'cut') && entry('cut', `No connection from ${status.region}`)}
-    ${relayed.map(({ from, to, relays }) => entry('relayed', `${from} to ${to}: relayed via ${relays.join(', ')}`))}
-    ${descriptions.some(({ replication }) => replication.includes('complete by policy'))
-      && html`<li>Complete by policy: stores all the blobs that <a href="#/policies">policies</a> require there.</li>`}</ul>`;
+    ${relayed.map(({ from, to, relays }) => entry('relayed', `${from} to ${to}: relayed via ${relays.join(', ')}`))}</ul>`;
 }
 
 /** @param {{ names: string[] }} props */
@@ -117,7 +115,7 @@ export function RegionMap({ status, rates }) {
       ${regions.map((region, index) => html`<${Label} key=${region.name} region=${region} description=${descriptions[index]}
         isLeader=${!status.isOutdated && region.name === status.leader} slot=${layout.slots[index]} measure=${labels.ref} />`)}
     </div>`}
-    <figcaption><${Legend} status=${status} links=${links} descriptions=${descriptions} />
+    <figcaption><${Legend} status=${status} links=${links} />
       ${unplaced.length > 0 && html`<${MissingLocations} names=${unplaced} />`}</figcaption>
   </figure>`;
 }

@@ -9,7 +9,7 @@ import { counted, duration } from './words.js';
 
 /**
  * @import { Level } from './levels.js'
- * @import { Availability, Condition, Region } from './schemas.js'
+ * @import { Availability, Condition, Region, Share } from './schemas.js'
  * @import { Status } from './status.js'
  * @typedef {{ text: string, level: Level }} Fact
  * @typedef {{ level: Level, problems: string[], replication: string[] }} Description
@@ -109,6 +109,8 @@ function describeProblems(region, status) {
   const facts = describeFailures(region, status);
   if (region.state !== 'up') facts.push({ text: region.state, level: 'degraded' });
   if (region.out_of_service) facts.push({ text: facts.length ? region.out_of_service : `up, ${region.out_of_service}`, level: 'warning' });
+  const { first_fill: fill } = region;
+  if (fill) facts.push({ text: `filling: ${fill.done_images} of ${counted(fill.total_images, 'image')}`, level: 'syncing' });
   if (facts.length) return facts;
   const levels = conditionsAbout(region.name, status).map(conditionLevel);
   if (levels.includes('degraded')) return [{ text: 'degraded', level: 'degraded' }];
@@ -135,14 +137,35 @@ function describeMetadata({ name, lag, catching_up: progress }, status, hasBlobs
 }
 
 /**
+ * Formats the share of the registry that a region stores. It is rounded down, so that 100% means every blob.
+ * @param {Share} share
+ */
+export const storedPercent = ({ ratio }) => `${Math.floor(100 * ratio)}%`;
+
+/**
  * Describes a region that lacks no required blob. It can still store only some blobs, if `copies` or `regions` exempts it from others.
+ * @param {Share} share
+ */
+function describeShare(share) {
+  if (!share.total_blobs) return 'no blobs yet';
+  return share.ratio === 1 ? 'complete' : `${storedPercent(share)} stored`;
+}
+
+/**
+ * Returns the number of required blobs that a region lacks.
+ * @param {Region} region
+ */
+const lackingBlobs = ({ share, blobs_missing: missing }) => Math.max(share?.pending_blobs ?? 0, missing);
+
+/**
+ * Returns the phrases for the share and the lag of a region that lacks required blobs.
  * @param {Region} region
  * @param {Status} status
  */
-function describeShare({ blobs_held: held }, status) {
-  const storing = status.regions.filter(it => it.role !== 'witness' && !isRemote(it, status) && !['joining', 'draining'].includes(it.state));
-  if (!held) return status.regions.some(it => it.blobs_held + it.blobs_missing > 0) ? 'no blobs required' : 'no blobs yet';
-  return storing.every(it => it.blobs_held + it.blobs_missing === held) ? 'complete' : 'complete by policy';
+function describeBacklog({ share, state }, status) {
+  if (!share?.pending_blobs || !hasCurrentCounts(status)) return [];
+  const stored = state === 'unreachable' ? [] : [`${storedPercent(share)} stored`];
+  return share.behind_seconds == null ? stored : [...stored, `${duration(share.behind_seconds)} behind`];
 }
 
 /**
@@ -152,7 +175,7 @@ function describeShare({ blobs_held: held }, status) {
  * @returns {Fact}
  */
 function describeBlobs(region, status) {
-  const { blobs_missing: missing, scrub, object_storage: bucket } = region, { conditions } = status;
+  const { share, scrub, object_storage: bucket } = region, { conditions } = status, missing = lackingBlobs(region);
   if (region.role === 'witness') return { text: 'stores no blobs', level: 'ok' };
   if (isRemote(region, status)) return { text: 'cache only', level: 'ok' };
   if (!hasCurrentCounts(status)) return COMPLETENESS_UNKNOWN;
@@ -167,7 +190,7 @@ function describeBlobs(region, status) {
   if (hasCode(conditions, ['blobs_unavailable', 'blobs_awaited'])) return { text: 'some blobs unavailable', level: 'degraded' };
   const isUnverified = region.state !== 'up' || region.nodes[0]?.stalled_volumes?.length || bucket && bucket.read.state !== 'ok'
     || hasCode(conditionsAbout(region.name, status), UNVERIFIED_CODES) || hasCode(conditions, RECOUNT_CODES);
-  return isUnverified ? COMPLETENESS_UNKNOWN : { text: describeShare(region, status), level: 'ok' };
+  return isUnverified || !share ? COMPLETENESS_UNKNOWN : { text: describeShare(share), level: 'ok' };
 }
 
 /**
@@ -180,11 +203,12 @@ export function describeRegion(region, status) {
   if (!status || status.isOutdated) return { level: 'unknown', problems: [], replication: ['unknown'] };
   if (region.state === 'unreachable') {
     // The metadata still shows the blobs that the region lacks, but not that it has the others.
-    const isLacking = hasCurrentCounts(status) && region.blobs_missing > 0;
-    return { level: 'critical', problems: ['unreachable'], replication: [isLacking ? describeBlobs(region, status).text : 'state unknown'] };
+    const isLacking = hasCurrentCounts(status) && lackingBlobs(region) > 0;
+    const replication = isLacking ? [describeBlobs(region, status).text, ...describeBacklog(region, status)] : ['state unknown'];
+    return { level: 'critical', problems: ['unreachable'], replication };
   }
   const problems = describeProblems(region, status), blobs = describeBlobs(region, status);
   const replication = [describeMetadata(region, status, blobs.level === 'ok'), blobs];
   const level = WORST_FIRST.find(it => [...problems, ...replication].some(fact => fact.level === it)) ?? 'unknown';
-  return { level, problems: problems.map(({ text }) => text), replication: replication.map(({ text }) => text) };
+  return { level, problems: problems.map(({ text }) => text), replication: [...replication.map(({ text }) => text), ...describeBacklog(region, status)] };
 }

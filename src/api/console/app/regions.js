@@ -6,7 +6,7 @@ import { Health } from './health.js';
 import { RegionMap } from './map.js';
 import { Outlook } from './outlook.js';
 import { relaysBetween } from './region-links.js';
-import { describeRegion, hasCurrentCounts, isObserved, mayBeStale } from './region-state.js';
+import { describeRegion, hasCurrentCounts, isObserved, mayBeStale, storedPercent } from './region-state.js';
 import { Icon } from './symbols.js';
 import { Action, Bar, Command, Failure, Loading, Table, Time, withCode } from './ui.js';
 import { bytes, counted, duration, list, number, option, sh } from './words.js';
@@ -32,6 +32,8 @@ function useRates(status) {
 
 const lagOf = (region, status) => isObserved(region, status) && !mayBeStale(region.name, status) ? number(region.lag) : '–';
 const missingOf = (region, status) => hasCurrentCounts(status) ? number(region.blobs_missing) : '–';
+const storedOf = ({ share }, status) => share && hasCurrentCounts(status) ? storedPercent(share) : '–';
+const behindOf = ({ share }, status) => share?.behind_seconds != null && hasCurrentCounts(status) ? duration(share.behind_seconds) : '–';
 
 /** Shows the same symbol and phrases as the region's label in the picture. */
 function RegionState({ region, status }) {
@@ -74,6 +76,8 @@ function Regions({ status, events, isAdmin, again }) {
     ['Free space', region => region.disk_total ? html`${bytes(region.disk_free)} <div>of ${bytes(region.disk_total)}</div>` : '–', 'number'],
     ['Blobs', region => html`${number(region.blobs_held)} <div>(${bytes(region.bytes_held)})</div>`, 'number'],
     ['Missing', region => missingOf(region, status), 'number'],
+    ['Stored', region => storedOf(region, status), 'number'],
+    ['Behind', region => behindOf(region, status), 'number'],
     ['Sole replicas', region => number(region.sole_copies), 'number'],
     ['Version', region => region.version],
   ];
@@ -139,6 +143,8 @@ function Region({ name, status, isAdmin }) {
     ['Lag (entries)', lagOf(region, status)],
     ['Blobs', `${number(region.blobs_held)} (${bytes(region.bytes_held)})`],
     ['Missing blobs', missingOf(region, status)],
+    ['Share of the registry', storedOf(region, status)],
+    ['Behind', behindOf(region, status)],
     ['Sole replicas', number(region.sole_copies)],
     ['Free space', region.disk_total ? `${bytes(region.disk_free)} of ${bytes(region.disk_total)}` : '–'],
     ...region.nodes.flatMap(node => (node.stalled_volumes ?? []).map(({ kind, directory }) =>

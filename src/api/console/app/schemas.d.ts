@@ -506,6 +506,11 @@ export type FindingCount = {
   severity: string;
 };
 
+export type FirstFill = {
+  done_images: number;
+  total_images: number;
+};
+
 export type FoundImage = {
   digest: string;
   findings: Array<Finding>;
@@ -1164,6 +1169,7 @@ export type Region = {
   catching_up?: CatchingUp | null;
   disk_free: number | null;
   disk_total: number | null;
+  first_fill?: FirstFill | null;
   in_bucket: boolean;
   lag: number;
   metadata_disk_free: number | null;
@@ -1178,6 +1184,7 @@ export type Region = {
   round_trip_ms: number | null;
   round_trips_ms: Record<string, number>;
   scrub?: ScrubState | null;
+  share?: Share | null;
   sole_copies: number;
   state: State;
   version: string;
@@ -1228,6 +1235,7 @@ export type RegionMember = {
   disk_free: number | null;
   disk_total: number | null;
   drain: Drain | null;
+  first_fill?: FirstFill | null;
   in_bucket: boolean;
   lag: number;
   leads: boolean;
@@ -1244,6 +1252,7 @@ export type RegionMember = {
   round_trip_ms: number | null;
   round_trips_ms: Record<string, number>;
   scrub?: ScrubState | null;
+  share?: Share | null;
   sole_copies: number;
   state: State;
   version: string;
@@ -1680,6 +1689,15 @@ export type Service = {
 export type Session = {
   account: WhoAmI | null;
   external_url: string | null;
+};
+
+export type Share = {
+  behind_seconds: number | null;
+  pending_blobs: number;
+  pending_bytes: number;
+  ratio: number;
+  stored_blobs: number;
+  total_blobs: number;
 };
 
 export type SignInChoice = {
@@ -2156,6 +2174,8 @@ export type WhereRegion = {
   counted: number;
   excluded?: boolean;
   name: string;
+  no_replica_reason?: string | null;
+  pending?: boolean;
   state: Extent;
   unconfirmed: boolean;
 };
