@@ -306,6 +306,9 @@ const MESSAGES: &[fn(&[u8])] = &[
     only_decode::<pb::PlanEarlyCollectionResponse>,
     only_decode::<pb::StartEarlyCollectionRequest>,
     only_decode::<pb::StartEarlyCollectionResponse>,
+    only_decode::<pb::FirstFill>,
+    only_decode::<pb::EndFirstFillRequest>,
+    only_decode::<pb::EndFirstFillResponse>,
 ];
 
 pub fn run(bytes: &[u8]) {

@@ -34,6 +34,7 @@ pub fn node_status(
             (status.disk_total, status.disk_free) = (0, 0);
         }
         status.is_stopping |= registry.is_stopping();
+        status.first_fill = registry.first_fill().progress();
         status.registry_urls = registry.urls();
         status
             .certificates

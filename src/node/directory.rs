@@ -24,7 +24,7 @@ use crate::model::topology::NodeId;
 use crate::node::config::{Config, JoinMode};
 use crate::node::error::NodeError;
 use crate::node::{adoption, blob_volume};
-use crate::registry::region_state;
+use crate::registry::{begin_first_fill, region_state};
 use crate::util::clock::Clock;
 use crate::util::disk_io::may_block;
 use crate::util::tasks::Tasks;
@@ -103,6 +103,13 @@ pub(super) async fn open_blobs(
     // A standby treats its files as a cache, and would drop blobs that exist only there.
     if adopt && (bucket_role != Claim::Reads || is_cache) {
         adopt_blobs(&root, node).await?;
+    }
+    if own_region.is_none() && matches!(config.entrance, JoinMode::Join(_)) {
+        let brings_blobs = writers.iter().any(|writer| writer.has_blobs)
+            || may_block(|| blobs::has_blobs(&root)).map_err(failed)?;
+        if !brings_blobs {
+            begin_first_fill(metadata).await.map_err(NodeError::State)?;
+        }
     }
     // The lineage identifies the cluster's history, and changes with each restore or recovery.
     let lineage = identity.cluster().map(|cluster| cluster.lineage);

@@ -13,6 +13,7 @@ use crate::registry::engine::warm_up;
 use crate::registry::gc::collector::{self, GarbageCollector};
 use crate::registry::handle::{Inner, Registry};
 use crate::registry::placement::eviction::Evictor;
+use crate::registry::placement::first_fill::wait::FirstFill;
 use crate::registry::placement::inventory::Inventory;
 use crate::registry::placement::queue::RepairReceivers;
 use crate::registry::placement::repair::Repairer;
@@ -116,6 +117,11 @@ pub(super) fn start_repeatable_loops(
     now("cache-registration").consume(repairer.clone(), cached, Repairer::register_cached_copies);
     now("requested-prefetch").consume(repairer.clone(), prefetches, Repairer::run_prefetches);
     repairer.start_warming(after_boot("images-in-use"));
+    repairer.start_backfill(after_boot("backfill"));
+    if inner.first_fill.is_waiting() {
+        after_boot("first-fill").run(inner.first_fill.clone(), FirstFill::fetch_set);
+        after_boot("first-fill-peers").run(inner.first_fill.clone(), FirstFill::watch_others);
+    }
 }
 
 /// Drops expired transfers, upload sessions and pins, which protect a file from deletion.

@@ -20,6 +20,7 @@ use crate::registry::links::table::Links;
 use crate::registry::local::blobs::LocalBlobs;
 use crate::registry::local::node::LocalNode;
 use crate::registry::placement::drain::Drain;
+use crate::registry::placement::first_fill::wait::FirstFill;
 use crate::registry::placement::inventory::Inventory;
 use crate::registry::placement::repair::Repairer;
 use crate::registry::pull::fetcher::BlobFetcher;
@@ -67,6 +68,7 @@ pub(super) struct Inner {
     pub is_nearly_full: AtomicBool,
     pub scrubber: Arc<Scrubber>,
     pub repairer: Arc<Repairer>,
+    pub first_fill: Arc<FirstFill>,
     pub drain: Arc<Drain>,
     pub storage: Arc<StorageBackend>,
     pub admission: AdmissionCaches,
@@ -105,6 +107,7 @@ impl Registry {
         gc: GarbageCollector,
         scrubber: Scrubber,
         repairer: Repairer,
+        first_fill: FirstFill,
         drain: Drain,
         storage: StorageBackend,
         pull_tracker: PullTracker,

@@ -14,7 +14,7 @@
 //! | `uploads` | `Uploads` | Upload sessions |
 //! | `upstream` | `UpstreamCache`, `Claims` | The pull-through cache |
 //! | `gc` | `GarbageCollector` | Deletion of unreferenced blobs |
-//! | `placement` | `Inventory`, `Repairer`, `Evictor`, `Drain` | Which blobs this node stores |
+//! | `placement` | `Inventory`, `Repairer`, `FirstFill`, `Evictor`, `Drain` | Which blobs this node stores |
 //! | `scrub` | `Scrubber` | Integrity checks |
 //! | `storage` | `StorageBackend` | Bucket health, ownership and migration |
 //! | `repository`, `admission` | [`Repository`] | OCI operations and pull policies |
@@ -63,6 +63,7 @@ pub(crate) use delta::bases::MAX_CANDIDATES;
 pub(crate) use delta::records::FramesRequest;
 pub use error::Error;
 pub(crate) use handle::Registry;
+pub(crate) use placement::first_fill::record::begin_first_fill;
 pub use range::{RangeSpec, resolve_all};
 pub(crate) use readiness::DRAINING;
 pub(crate) use repository::client::ClientRequest;

@@ -3,6 +3,7 @@
 //! The checks use only local state. Their reasons are served without authentication, so they name
 //! no path or address.
 
+use std::io;
 use std::sync::atomic::Ordering;
 
 use tokio::time::Instant;
@@ -52,6 +53,18 @@ impl Registry {
         } else {
             Err("this node has not received the cluster's metadata yet")
         }
+    }
+
+    /// Returns whether load balancers should avoid this node, because it is new and lacks the most
+    /// important images. It still serves requests.
+    pub(crate) fn awaits_first_fill(&self) -> bool {
+        self.inner.first_fill.fails_health_checks()
+    }
+
+    /// Ends the wait for the first fill at an operator's request, and returns whether there was one.
+    pub(crate) async fn end_first_fill(&self) -> io::Result<bool> {
+        let reason = "an operator ended the wait";
+        self.inner.first_fill.end(reason).await
     }
 
     /// Fails with the reason if a region that is cut off from this one should not start its rollout.

@@ -23,6 +23,7 @@ use crate::registry::local::blobs::LocalBlobs;
 use crate::registry::local::node::LocalNode;
 use crate::registry::placement::drain::Drain;
 use crate::registry::placement::eviction::Evictor;
+use crate::registry::placement::first_fill::wait::FirstFill;
 use crate::registry::placement::inventory::Inventory;
 use crate::registry::placement::queue::RepairQueue;
 use crate::registry::placement::repair::Repairer;
@@ -157,6 +158,7 @@ impl Registry {
             inventory: inventory.clone(),
             repairs: repairs.clone(),
         });
+        let first_fill = FirstFill::load(&node, &repairer)?;
         let drain = Arc::new(Drain {
             node: node.clone(),
             links: links.clone(),
@@ -184,6 +186,7 @@ impl Registry {
             gc,
             scrubber,
             repairer,
+            first_fill,
             drain,
             storage,
             admission,

@@ -154,7 +154,7 @@ impl Cluster {
     }
 
     /// Waits until `roadstead status` reports a healthy cluster in which every region is up and
-    /// every blob is fully replicated.
+    /// past its first fill, and every blob is fully replicated.
     pub async fn wait_healthy(&self, timeout: Duration) {
         eventually("the cluster is healthy", timeout, || async {
             self.assert_alive(0);
@@ -166,7 +166,7 @@ impl Cluster {
                     self.assert_alive(i);
                 }
             }
-            let is_up = |region: &Value| region["state"] == "up";
+            let is_up = |region: &Value| region["state"] == "up" && region["first_fill"].is_null();
             let is_complete = status["under_replicated_blobs"] == 0
                 && status["regions"].as_array()?.iter().all(is_up);
             (status["healthy"] == true && is_complete).then_some(())

@@ -82,6 +82,16 @@ impl Peers {
         Ok(Wire::from_wire(response))
     }
 
+    /// Ends a node's wait for its first fill, and returns whether it was waiting.
+    pub(crate) async fn end_first_fill(
+        &self,
+        to: NodeId,
+        timeout: Duration,
+    ) -> Result<bool, PeerError> {
+        let request = pb::EndFirstFillRequest {};
+        Ok(call!(self, to, Calls, end_first_fill(request), timeout).was_waiting)
+    }
+
     /// Previews `gc run --now` on a node.
     pub(crate) async fn plan_early_collection(
         &self,

@@ -1,8 +1,10 @@
 //! Replica placement on this node: inventory, repair, eviction and draining.
 
+mod backfill;
 mod compare;
 pub(super) mod drain;
 pub(super) mod eviction;
+pub(super) mod first_fill;
 pub(super) mod inventory;
 pub(super) mod queue;
 pub(super) mod repair;

@@ -1,4 +1,4 @@
-//! The `Members` gRPC service: this node's audit log, pull records and blob volume.
+//! The `Members` gRPC service: this node's audit log, pull records, blob volume and first fill.
 
 use std::fmt::Display;
 
@@ -107,5 +107,14 @@ impl Members for MembersService {
         self.admit(request)?;
         self.registry()?.gc().start_early();
         Ok(Response::new(pb::StartEarlyCollectionResponse {}))
+    }
+
+    async fn end_first_fill(
+        &self,
+        request: Request<pb::EndFirstFillRequest>,
+    ) -> Reply<pb::EndFirstFillResponse> {
+        self.admit(request)?;
+        let was_waiting = self.registry()?.end_first_fill().await.map_err(failed)?;
+        Ok(Response::new(pb::EndFirstFillResponse { was_waiting }))
     }
 }
