@@ -115,7 +115,7 @@ impl Login {
         if staleness.is_some_and(|age| age > max_stale) {
             Err(Denied::NotYet(
                 "this region has been partitioned for longer than registry.auth_max_stale allows; \
-                 use another region",
+                 use a region that has a quorum, or restore the quorum",
             ))
         } else {
             Ok(())

@@ -254,15 +254,26 @@ impl ReadPath {
             || voters().filter(can_vote).count() > voters().count() / 2
     }
 
-    /// Returns the reason why waiting for a confirmation is pointless, if it is. Lease renewals
-    /// continue meanwhile, and the first one that succeeds ends a partition.
+    /// Returns whether the voters other than this node are enough for a quorum.
+    fn others_can_have_quorum(&self) -> bool {
+        let metrics = self.node.raft_metrics();
+        let voters = || metrics.membership_config.voter_ids().map(NodeId);
+        voters().filter(|id| *id != self.node.id()).count() > voters().count() / 2
+    }
+
+    /// Returns the reason why waiting for a confirmation is pointless, if it is, and the next step.
+    /// Lease renewals continue meanwhile, and the first one that succeeds ends a partition.
     fn unconfirmable_reason(&self) -> Option<&'static str> {
         if self.node.volume.is_stalled() {
-            Some("its metadata volume is stalled")
+            Some("its metadata volume is stalled; use another region")
         } else if self.node.check_not_halted().is_err() {
-            Some("a log entry cannot be applied")
+            Some("a log entry cannot be applied; see `roadstead status`")
         } else if self.has_outlasted_failover() && !self.may_reach_majority() {
-            Some("it has no contact with a quorum")
+            Some(if self.others_can_have_quorum() {
+                "it has no contact with a quorum; if only this region is cut off, use another one"
+            } else {
+                "it has no contact with a quorum; the other voter must come back online"
+            })
         } else {
             None
         }
@@ -310,8 +321,7 @@ impl ReadPath {
             self.node.check_not_halted()?;
             if let Some(reason) = self.unconfirmable_reason() {
                 return Err(Error::Unavailable(format!(
-                    "the leader cannot confirm this read for this node, because {reason}; use \
-                     another region"
+                    "the leader cannot confirm this read for this node, because {reason}"
                 )));
             }
             let timeout = budget

@@ -7,6 +7,7 @@ use crate::api::types::{BlockChange, BlockPreview, Blocks, NewBlock};
 use crate::cli::output::{self, Columns, Format};
 use crate::client::{Client, Failure};
 use crate::model::access::Pattern;
+use crate::model::conditions::RESTORE_QUORUM;
 use crate::transfer::reference::TypedName;
 
 #[derive(Debug, clap::Subcommand)]
@@ -143,7 +144,9 @@ fn pending_in(list: Blocks) -> Result<BTreeSet<String>, Failure> {
             format!(
                 "{region} has no contact with a leader, so it may lack blocks and cannot check the other regions"
             ),
-            "ask another region with `--server`",
+            format!(
+                "ask a region that has a quorum with `--server`; if none has, {RESTORE_QUORUM}"
+            ),
         )),
         None if !list.ineffective.is_empty() => Err(Failure::other(
             format!(

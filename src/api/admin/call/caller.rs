@@ -16,7 +16,9 @@ use futures_util::FutureExt;
 
 use crate::api::admin::call::api::Api;
 use crate::api::admin::call::cookie::{CONSOLE_HEADER, session_token};
-use crate::api::admin::call::error::{ApiError, login_unavailable, node_stalled, unavailable};
+use crate::api::admin::call::error::{
+    ApiError, login_unavailable, node_stalled, quorum_hint, unavailable,
+};
 use crate::audit::{Event, Outcome};
 use crate::auth::{Credentials, Denied, Sender};
 use crate::consensus::WriteError;
@@ -279,9 +281,11 @@ impl Caller {
             Err(_) => {
                 let reason = "no leader confirms that this node knows every revoked credential";
                 let message = format!("this operation ({action}) is unavailable, because {reason}");
-                let hint = "use another region, or run the command on this node's host with \
-                    `--data-dir DIR`";
-                (reason, ApiError::service_unavailable(message, hint))
+                let hint = quorum_hint(
+                    "use a region that has a quorum, or run the command on this node's host with \
+                     `--data-dir DIR`",
+                );
+                (reason, ApiError::service_unavailable(message, &hint))
             }
         };
         self.audit(self.event(action, "", Outcome::Denied).with_detail(reason));

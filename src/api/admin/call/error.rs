@@ -8,6 +8,7 @@ use axum::response::{IntoResponse, Response};
 
 use crate::api::types::{ErrorBody, ErrorDetail, NODE_STALLED};
 use crate::consensus::Error as MetadataError;
+use crate::model::conditions::RESTORE_QUORUM;
 use crate::model::proto::state::v1 as pb;
 use crate::util::volume::Stalled;
 
@@ -35,16 +36,10 @@ impl From<MetadataError> for ApiError {
                 ApiError::new(StatusCode::INSUFFICIENT_STORAGE, "DISK_FULL", error, hint)
             }
             error @ MetadataError::OutcomeUnknown => {
-                let hint = "check whether the change took effect before you try again; if \
-                    `roadstead status` shows that this region has no quorum, use `--server` to \
-                    connect to another region";
-                retry_later(&error.to_string(), hint)
+                let hint = quorum_hint("check whether the change took effect before you try again");
+                retry_later(&error.to_string(), &hint)
             }
-            MetadataError::Unavailable(reason) => {
-                let hint = "try again; if `roadstead status` shows that this region has no quorum, \
-                    use `--server` to connect to another region";
-                retry_later(&reason, hint)
-            }
+            MetadataError::Unavailable(reason) => retry_later(&reason, &quorum_hint("try again")),
             error => unavailable(&error.to_string()),
         }
     }
@@ -167,6 +162,11 @@ pub(super) fn node_stalled() -> ApiError {
         .with(header::RETRY_AFTER, HeaderValue::from_static("10"))
 }
 
+/// Returns the hint for an error that a lost quorum may have caused.
+pub(super) fn quorum_hint(first_step: &str) -> String {
+    format!("{first_step}; if `roadstead status` shows that there is no quorum, {RESTORE_QUORUM}")
+}
+
 fn retry_later(message: &str, hint: &str) -> ApiError {
     ApiError::service_unavailable(message, hint)
         .with(header::RETRY_AFTER, HeaderValue::from_static("10"))
@@ -194,14 +194,15 @@ mod tests {
     use super::*;
 
     #[tokio::test]
-    async fn write_without_quorum_suggests_another_region() {
+    async fn write_without_quorum_gives_the_advice_of_the_status() {
         let no_leader = MetadataError::Unavailable("no leader".to_owned());
         for error in [MetadataError::OutcomeUnknown, no_leader] {
             let response = ApiError::from(error).into_response();
             assert_eq!(response.status(), StatusCode::SERVICE_UNAVAILABLE);
             let body = axum::body::to_bytes(response.into_body(), usize::MAX).await;
             let body: ErrorBody = serde_json::from_slice(&body.unwrap()).unwrap();
-            assert!(body.error.next.contains("another region"));
+            assert!(body.error.next.ends_with(RESTORE_QUORUM));
+            assert!(!body.error.next.contains("another region"));
         }
     }
 
