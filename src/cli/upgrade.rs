@@ -73,6 +73,9 @@ fn render(upgrade: &Upgrade) -> String {
     for obstacle in &upgrade.obstacles {
         text += &format!("\ncannot finalize yet: {obstacle}");
     }
+    for note in &upgrade.notes {
+        text += &format!("\nnote: {}", escape_line(note));
+    }
     match upgrade.can_raise_to {
         Some(version) => {
             text += &format!(
@@ -97,6 +100,7 @@ mod tests {
             can_raise_to: Some(5),
             obstacles: Vec::new(),
             changes: vec!["upstream corp will need a login".to_owned()],
+            notes: vec!["finalizing sets copies=3".to_owned()],
             nodes: vec![NodeRelease {
                 region: "r1".to_owned(),
                 node: "1".to_owned(),
@@ -115,6 +119,7 @@ mod tests {
             "{text}"
         );
         upgrade.can_raise_to = None;
+        assert!(render(&upgrade).contains("\nnote: finalizing sets copies=3\n"));
         assert!(render(&upgrade).ends_with("the upgrade is finalized\n"));
         upgrade.obstacles = vec!["region r1 does not answer".to_owned()];
         let text = render(&upgrade);

@@ -25,6 +25,9 @@ use crate::util::log_writer;
 const MAX_RESERVE_BYTES: u64 = 256 << 20;
 /// Limits the reserve of a small volume to its size divided by this number.
 const RESERVE_DIVISOR: u64 = 20;
+/// The most free space that the backfill leaves on top of the reserve. It is half of the space that
+/// cache eviction keeps free, so that cached copies make way for replicas.
+const MAX_HEADROOM_BYTES: u64 = 10 << 30;
 const MAX_RESERVE_INODES: u64 = 1000;
 const OPEN_RETRY_INTERVAL: Duration = Duration::from_millis(10);
 /// Five minutes, in which idle and stalled connections time out.
@@ -155,6 +158,13 @@ pub(crate) fn sync_parent(path: &Path) -> io::Result<()> {
 /// Returns whether a volume with `total` and `free` bytes is too full to accept blobs.
 pub(crate) fn is_too_full_for_blobs(total: u64, free: u64) -> bool {
     free < blob_reserve(total)
+}
+
+/// Returns how many bytes of replicas that durability does not require fit on a volume with `total`
+/// and `free` bytes. The rest is left for pushes and repairs.
+pub(crate) fn backfill_capacity(total: u64, free: u64) -> u64 {
+    let headroom = MAX_HEADROOM_BYTES.min(total / RESERVE_DIVISOR);
+    free.saturating_sub(blob_reserve(total).saturating_add(headroom))
 }
 
 /// Returns whether a volume with `total` and `free` bytes is too full to accept manifests.

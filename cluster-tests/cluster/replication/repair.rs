@@ -44,6 +44,7 @@ async fn repair_runs_near_link_speed() {
     let images = rounds(DEFAULT_IMAGE_COUNT);
     let env = [("ROADSTEAD_TEST__DOWN_AFTER", "5000")];
     let mut cluster = Cluster::start_with(4, &env).await;
+    set_copies(&cluster, 2, 3).await;
     push_all(&cluster, 4, images).await;
     cluster.wait_healthy(Duration::from_secs(600)).await;
     let before = repair_bytes(&cluster).await;

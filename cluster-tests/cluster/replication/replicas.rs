@@ -83,6 +83,7 @@ pub async fn wait_under_replicated(cluster: &Cluster, i: usize) {
 async fn lost_region_is_repaired_and_counts_again_on_return() {
     let env = [("ROADSTEAD_TEST__DOWN_AFTER", "4000")];
     let mut cluster = Cluster::start_with(4, &env).await;
+    set_copies(&cluster, 2, 3).await;
     let images: Vec<Image> = (0..12).map(|n| image(n, 2000)).collect();
     push_all(&cluster, 0, &images).await;
     cluster.wait_healthy(TIMEOUT).await;
@@ -253,6 +254,7 @@ async fn repair_survives_leader_loss() {
         ("ROADSTEAD_REPAIR__MIB_PER_SECOND", "1"),
     ];
     let mut cluster = Cluster::start_with(5, &env).await;
+    set_copies(&cluster, 2, 3).await;
     let images: Vec<Image> = (0..10).map(|n| image(n, 1 << 20)).collect();
     push_all(&cluster, 0, &images).await;
     cluster.wait_healthy(TIMEOUT * 2).await;

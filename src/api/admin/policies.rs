@@ -26,12 +26,14 @@ use crate::api::admin::effects::Transition;
 use crate::api::endpoints;
 use crate::api::types::{Policies, Policy, PolicyAt, PolicyChange, PolicyValue, PolicyValues};
 use crate::audit::Outcome;
+use crate::consensus;
 use crate::model::access::Pattern;
 use crate::model::policy::{Effective, Key, Prefix, Settings};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::state::View;
 use crate::state::machine::configuration::command_of;
+use crate::state::machine::version;
 use crate::state::policy_keys::{AnyKey, FURTHER_KEYS, FurtherKey, Storage};
 use crate::util::budget::Budget;
 use crate::util::clock::milliseconds;
@@ -193,10 +195,10 @@ fn parse_settings(body: &[u8]) -> Result<Changes, ApiError> {
     Ok(changes)
 }
 
-/// Converts a policy value to JSON: a number for numeric keys, and otherwise a string.
+/// Converts a policy value to JSON: a number for a count, and otherwise a string.
 fn value(key: Key, text: &str) -> Value {
     match key {
-        Key::Ack | Key::Copies | Key::QuotaTags if text != "none" => {
+        Key::Ack | Key::Copies | Key::QuotaTags if !matches!(text, "none" | "all") => {
             text.parse().map_or(Value::Null, |n: u32| n.into())
         }
         Key::Ack
@@ -411,6 +413,13 @@ async fn describe_change(
     for (key, value) in &changes.further {
         steps.push(key.step(prefix.as_str(), value.clone()));
     }
+    // Otherwise a preview would accept what the cluster then refuses.
+    let needed = version::of_steps(&steps);
+    if let Some(now) = api.metadata.view().cluster_version()?
+        && now < needed
+    {
+        return Err(consensus::Error::NotRaised { needed, now }.into());
+    }
     let change = Transition::of_steps(api, caller, &steps).await?;
     let change = change.map_err(|refused| ApiError::from_rejection(&refused))?;
     let (before, after) = (api.metadata.view(), change.after.clone());
@@ -581,6 +590,8 @@ mod tests {
             json,
             serde_json::json!({"ack": 1, "copies": 2, "immutable": "true"})
         );
+        let all = parse_settings(br#"{"copies": "all"}"#).ok().unwrap().set;
+        assert_eq!(settings_json(&all)["copies"], "all");
         for bad in [
             "",
             "[]",

@@ -65,7 +65,18 @@ async fn finalize(
     caller
         .commit("upgrade-finalize", "cluster", detail, raise)
         .await?;
-    Ok(Json(upgrade_state(&api, &caller).await?))
+    Ok(Json(Upgrade {
+        notes: state.notes,
+        ..upgrade_state(&api, &caller).await?
+    }))
+}
+
+fn kept_copies_note(copies: u32) -> String {
+    format!(
+        "the cluster has more than {copies} data regions, so finalizing sets copies={copies} on '*' \
+         and starts no transfer; to store every image in every region, then run `roadstead policy \
+         unset '*' copies`; if a file for `roadstead apply` declares '*', add `copies: {copies}` to it"
+    )
 }
 
 async fn upgrade_state(api: &Api, caller: &Caller) -> io::Result<Upgrade> {
@@ -87,6 +98,9 @@ async fn upgrade_state(api: &Api, caller: &Caller) -> io::Result<Upgrade> {
     };
     let mut upgrade = evaluate_upgrade(cluster_version, nodes.iter().map(describe_node).collect());
     if upgrade.can_raise_to.is_some() {
+        upgrade
+            .notes
+            .extend(view.copies_kept_at_finalize()?.map(kept_copies_note));
         let inputs = Box::pin(health::gather(
             &api.health_sources(),
             caller.is_global_admin(),
@@ -152,6 +166,7 @@ fn evaluate_upgrade(cluster_version: u32, nodes: Vec<NodeRelease>) -> Upgrade {
         // Obstacles are irrelevant if there is no newer version.
         obstacles: newer_version.map(|_| obstacles).unwrap_or_default(),
         changes: Vec::new(),
+        notes: Vec::new(),
         nodes,
     }
 }

@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 /// Policy values by key. Most are text. `ack` (regions that must store a push before it is
-/// acknowledged) and `copies` (replicas to maintain) are numbers.
+/// acknowledged) and `copies` (replicas to maintain) are numbers, except for `copies=all`.
 pub type PolicyValues = BTreeMap<String, serde_json::Value>;
 
 /// Response of `GET /api/v1/policies`.

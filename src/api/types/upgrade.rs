@@ -20,6 +20,9 @@ pub struct Upgrade {
     /// The effects of finalizing that can stop clients or delete more. Only `*:admin` sees them.
     #[serde(default)]
     pub changes: Vec<String>,
+    /// The present settings that finalizing keeps as explicit policies, although their default changes.
+    #[serde(default)]
+    pub notes: Vec<String>,
     pub nodes: Vec<NodeRelease>,
 }
 

@@ -136,6 +136,19 @@ impl Assignments {
         }
     }
 
+    /// Ends the assignments of a blob that got its replicas on other nodes, which is progress too.
+    pub fn supersede(&mut self, digest: &Digest, now: Instant) {
+        if self.contains_blob(digest) {
+            self.cancel(digest);
+            self.last_completed_at = Some(now);
+        }
+    }
+
+    /// Includes replicas that nodes fetched without an assignment in the transfer rate.
+    pub fn record_backfill(&mut self, bytes: u64, now: Instant) {
+        self.completed.push_back((now, bytes));
+    }
+
     /// Cancels the blob's assignments on all nodes.
     pub fn cancel(&mut self, digest: &Digest) {
         let nodes: Vec<NodeId> = self.nodes.keys().copied().collect();
@@ -237,6 +250,16 @@ mod tests {
             assigned.complete(&digest(2), |_| true, at(seconds));
             assert_eq!(is_stalled(&assigned, seconds), expected);
         }
+    }
+
+    #[test]
+    fn full_node_does_not_stall_repair_if_others_supply_the_replicas() {
+        let mut assigned = Assignments::default();
+        let start = Instant::now();
+        assigned.add(NodeId(4), &digest(0), 1, start);
+        assigned.supersede(&digest(0), start + BASE_TIMEOUT);
+        assert_eq!(assigned.len(), 0);
+        assert!(!assigned.is_stalled(start, BASE_TIMEOUT, start + 2 * BASE_TIMEOUT));
     }
 
     #[test]

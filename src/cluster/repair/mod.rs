@@ -6,6 +6,9 @@
 //!
 //! Repair reads no blob records while everything is fully replicated. It examines changed blobs
 //! first, and scans all records only when the state's replica totals show that there is more to do.
+//!
+//! With `copies=all`, repair creates three replicas. Each node fetches the further ones by itself
+//! (`registry/placement/backfill.rs`), and the leader only includes them in its progress.
 
 mod assignments;
 mod candidates;

@@ -79,6 +79,8 @@ pub struct Planner<'a> {
     data_nodes: Vec<DataNode>,
     /// When each node last refused an assignment.
     refused_at: HashMap<NodeId, Instant>,
+    /// The bytes that the nodes had yet to backfill in the last round.
+    backfill_bytes: u64,
 }
 
 /// The outstanding repair work, computed from the totals that the state keeps per set of holders.
@@ -91,6 +93,9 @@ struct Backlog {
     blobs_without_source: u64,
     /// The lowest replica count of any under-replicated blob.
     min_replicas: usize,
+    /// The further replicas of `copies=all`, which the nodes fetch without an assignment.
+    backfill_replicas: u64,
+    backfill_bytes: u64,
 }
 
 impl Backlog {
@@ -109,6 +114,20 @@ impl Backlog {
             let transferable = shortage.transferable as u64;
             backlog.replicas += transferable * placement.blobs;
             backlog.bytes = backlog.bytes.saturating_add(transferable * placement.bytes);
+            let lacking = data_nodes.iter().filter(|node| {
+                node.accepts_replicas
+                    && !placement.holders.contains(&node.id)
+                    && rules.is_backfilled_in(wanted, &node.region)
+            });
+            let is_source =
+                |node: &DataNode| node.is_reachable && placement.holders.contains(&node.id);
+            if data_nodes.iter().any(is_source) {
+                let further = (lacking.count() as u64).saturating_sub(transferable);
+                backlog.backfill_replicas += further * placement.blobs;
+                backlog.backfill_bytes = backlog
+                    .backfill_bytes
+                    .saturating_add(further * placement.bytes);
+            }
             if shortage.missing > shortage.transferable {
                 backlog.blobs_without_source += placement.blobs;
             }
@@ -119,6 +138,7 @@ impl Backlog {
         backlog
     }
 
+    /// Returns whether the planner has nothing to assign.
     fn is_empty(&self) -> bool {
         self.replicas == 0 && self.blobs_without_source == 0
     }
@@ -143,6 +163,7 @@ impl<'a> Planner<'a> {
             next_walk_at: None,
             data_nodes: Vec::new(),
             refused_at: HashMap::new(),
+            backfill_bytes: 0,
         }
     }
 
@@ -214,6 +235,8 @@ impl<'a> Planner<'a> {
             self.data_nodes = data_nodes;
             self.idle_walks = 0;
             self.next_walk_at = None;
+            // The backlog of a node that became unreachable was not transferred.
+            self.backfill_bytes = 0;
         }
         let backlog = Backlog::from_placements(&placements, &view.copy_rules()?, &self.data_nodes);
         // A lost blob would make every later repair look stalled.
@@ -235,7 +258,7 @@ impl<'a> Planner<'a> {
             if self.assignments.len() > 0 {
                 self.recheck_assignments();
             }
-            return Ok(None);
+            return Ok(self.progress(&backlog, now));
         }
         let accepting: Vec<NodeId> = self.accepting_nodes().collect();
         for digest in self
@@ -250,14 +273,22 @@ impl<'a> Planner<'a> {
             .retain(|_, since| now.duration_since(*since) < REFUSAL_BACKOFF);
         self.advance_walk(&backlog, now).await?;
         self.assign(&backlog, now).await?;
-        if backlog.replicas == 0 {
-            return Ok(None);
+        Ok(self.progress(&backlog, now))
+    }
+
+    /// Returns the remaining work of repair and backfill together, or `None` if there is none.
+    fn progress(&mut self, backlog: &Backlog, now: Instant) -> Option<RepairProgress> {
+        let before = std::mem::replace(&mut self.backfill_bytes, backlog.backfill_bytes);
+        if before > backlog.backfill_bytes {
+            self.assignments
+                .record_backfill(before - backlog.backfill_bytes, now);
         }
-        Ok(Some(RepairProgress {
-            blobs_left: backlog.replicas,
-            bytes_left: backlog.bytes,
+        let progress = RepairProgress {
+            blobs_left: backlog.replicas + backlog.backfill_replicas,
+            bytes_left: backlog.bytes.saturating_add(backlog.backfill_bytes),
             bytes_per_second: self.assignments.bytes_per_second(now),
-        }))
+        };
+        (progress.blobs_left > 0).then_some(progress)
     }
 
     /// Returns whether replicas have been missing for no longer than is usual after a push.
@@ -275,8 +306,12 @@ impl<'a> Planner<'a> {
         self.pending_since.is_some_and(is_stalled)
     }
 
-    /// Removes the assignments whose replica now exists or whose blob is no longer referenced.
+    /// Removes the assignments whose replica now exists or is no longer needed.
     async fn complete_assignments(&mut self, now: Instant) -> io::Result<()> {
+        if self.to_recheck.is_empty() {
+            return Ok(());
+        }
+        let rules = &self.metadata.view().copy_rules()?;
         let to_recheck = std::mem::take(&mut self.to_recheck);
         for (digest, blob) in self.load_blobs(to_recheck).await? {
             match blob.filter(|blob| blob.refs > 0) {
@@ -285,6 +320,15 @@ impl<'a> Planner<'a> {
                     let is_counted =
                         |node| blob.holders.iter().any(|h| h.node == node && h.counted);
                     self.assignments.complete(&digest, is_counted, now);
+                    // The backfill of other regions can overtake a slow or full node.
+                    let goal = Goal {
+                        wanted: &blob.wanted,
+                        rules,
+                    };
+                    if plan::shortage(&blob.replica_holders(), goal, &self.data_nodes).missing == 0
+                    {
+                        self.assignments.supersede(&digest, now);
+                    }
                 }
             }
         }
@@ -482,7 +526,7 @@ impl<'a> Planner<'a> {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::model::policy::ReplicaRequirements;
+    use crate::model::policy::{ALL_COPIES, ReplicaRequirements};
 
     #[test]
     fn computes_backlog_from_placements() {
@@ -518,5 +562,24 @@ mod tests {
         assert_eq!((backlog.blobs_without_source, backlog.min_replicas), (5, 0));
         assert!(!backlog.is_empty());
         assert!(Backlog::from_placements(&rows[..1], &rules, &data_nodes).is_empty());
+
+        // With `copies=all`, a fifth region that lacks every blob gets no further assignments.
+        let data_nodes: Vec<DataNode> = (1..=5).map(data_node).collect();
+        let rules = CopyRules {
+            copies: ALL_COPIES,
+            data_regions: data_nodes.iter().map(|node| node.region.clone()).collect(),
+            ..CopyRules::default()
+        };
+        let behind = Backlog::from_placements(&rows[..1], &rules, &data_nodes);
+        assert!(behind.is_empty() && behind.min_replicas == usize::MAX);
+        assert_eq!(
+            (behind.backfill_replicas, behind.backfill_bytes),
+            (100, 1000)
+        );
+        let backlog = Backlog::from_placements(&rows[1..], &rules, &data_nodes);
+        assert_eq!(
+            (backlog.replicas, backlog.backfill_replicas),
+            (7 + 2 * 2, 7 + 2)
+        );
     }
 }

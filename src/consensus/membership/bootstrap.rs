@@ -10,6 +10,7 @@ use crate::consensus::error::Error;
 use crate::consensus::membership::identity;
 use crate::consensus::node::RaftNode;
 use crate::consensus::write::{PendingRequest, WritePath};
+use crate::model::policy::ALL_COPIES;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::topology::Node;
@@ -18,8 +19,6 @@ use crate::util::budget::Budget;
 
 /// The number of regions that must store a push before it is acknowledged, in a new cluster.
 const DEFAULT_ACK: u32 = 2;
-/// The number of regions that must eventually store each blob, in a new cluster.
-const DEFAULT_COPIES: u32 = 3;
 
 fn unavailable(error: impl std::error::Error) -> Error {
     Error::Unavailable(error.to_string())
@@ -114,7 +113,7 @@ pub(crate) fn new_cluster(cluster_id: String, lineage: String) -> pb::CreateClus
         cluster_id,
         lineage,
         ack: DEFAULT_ACK,
-        copies: DEFAULT_COPIES,
+        copies: ALL_COPIES,
         version: COMMAND_VERSION,
     }
 }

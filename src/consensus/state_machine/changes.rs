@@ -1,4 +1,4 @@
-//! Derives the work of the cleanup jobs from the keys that applied entries write.
+//! Derives the work of the cleanup jobs and the backfill from the keys that applied entries write.
 
 use crate::db::kv::Batch;
 use crate::model::oci::{Digest, RepositoryName};
@@ -7,6 +7,8 @@ use crate::util::worklist::Feed;
 
 #[derive(Default)]
 pub(crate) struct Changes {
+    /// The blobs that a repository or recycle bin has started to link.
+    pub linked_blobs: Feed<Digest>,
     /// The blobs that a repository or recycle bin no longer links.
     pub unlinked_blobs: Feed<Digest>,
     /// The repositories that lost a tag, a manifest or an entry of their recycle bin.
@@ -18,6 +20,7 @@ pub(crate) struct Changes {
 }
 
 pub(super) enum Change {
+    LinkedBlob(Digest),
     UnlinkedBlob(Digest),
     Removal(RepositoryName),
     Addition(RepositoryName),
@@ -31,6 +34,9 @@ pub(super) fn changes_in(batch: &Batch) -> Vec<Change> {
         let is_manifest = keys::REPOSITORY_MANIFESTS.owns(key);
         Some(match write.value.as_deref() {
             None if keys::LINKS.owns(key) => Change::UnlinkedBlob(keys::take_digest(&key[1..])?.0),
+            Some(count) if keys::LINKS.owns(key) && write.replaces != Some(count.len()) => {
+                Change::LinkedBlob(keys::take_digest(&key[1..])?.0)
+            }
             None if is_manifest || keys::MANIFEST_TAGS.owns(key) || keys::BINNED.owns(key) => {
                 Change::Removal(repository()?)
             }
@@ -52,6 +58,7 @@ impl Changes {
     pub(super) fn publish(&self, changes: &[Change]) {
         for change in changes {
             match change {
+                Change::LinkedBlob(digest) => self.linked_blobs.add(digest),
                 Change::UnlinkedBlob(digest) => self.unlinked_blobs.add(digest),
                 Change::Removal(repository) => self.removals.add(repository),
                 Change::Addition(repository) => self.additions.add(repository),
@@ -63,6 +70,7 @@ impl Changes {
 
     /// Reports that a snapshot has replaced the state.
     pub(super) fn publish_all(&self) {
+        self.linked_blobs.add_all();
         self.unlinked_blobs.add_all();
         self.removals.add_all();
         self.additions.add_all();

@@ -1,4 +1,4 @@
-//! The volumes of a node: stalled, failing, full or running low.
+//! The volumes of a node: stalled, failing, full, too small or running low.
 //!
 //! The fault of a standby is only a warning, because its region keeps working.
 
@@ -10,8 +10,9 @@ use crate::model::proto::peer::v1::NodeStatusResponse;
 use crate::model::service::VolumeFault;
 use crate::model::space::ADVICE;
 use crate::model::topology::Role;
-use crate::state::query::NodeInfo;
-use crate::util::durability::is_too_full_for_manifests;
+use crate::model::units::bytes;
+use crate::state::query::{NodeInfo, RegionShare};
+use crate::util::durability::{backfill_capacity, is_too_full_for_manifests};
 
 /// The name of the drill scenario that stalls a blob volume.
 pub(crate) const STALLED_DISK_DRILL: &str = "stalled-disk";
@@ -78,6 +79,29 @@ impl StatusInputs {
         if let Some(message) = logs::of_node(node, status).as_ref().and_then(logs::warning) {
             add(codes::SNAPSHOT_OVERDUE, message);
         }
+        if !is_full {
+            all.extend(self.too_small_disk(node, status));
+        }
+    }
+
+    /// Warns if the blobs that the node's region has yet to receive do not fit on its disk.
+    fn too_small_disk(&self, node: &NodeInfo, status: &NodeStatusResponse) -> Option<Condition> {
+        let is_in_bucket = status.store > 0;
+        if !node.keeps_blobs() || is_in_bucket || status.disk_total == 0 {
+            return None;
+        }
+        let region = &node.region;
+        let share = RegionShare::of(region, &self.placements, &self.placement_rules, &self.nodes);
+        let capacity = backfill_capacity(status.disk_total, status.disk_free);
+        (share.wanted_bytes > capacity).then(|| {
+            let message = format!(
+                "region {region} has yet to receive {}, but its disk has space for only {}; expand \
+                 the volume, or limit the region's blobs with the `regions` or `copies` policy",
+                bytes(share.wanted_bytes),
+                bytes(capacity)
+            );
+            about_node(codes::DISK_TOO_SMALL, node, message)
+        })
     }
 
     fn describe_stall(
@@ -124,5 +148,35 @@ impl StatusInputs {
             "the {kind} volume of region {region} is stalled (node {id}{directory}): writes to it \
              hang, so the node accepts no pushes; {advice}"
         )
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use crate::health::tests::{placement, with_learner};
+    use crate::model::conditions::codes;
+    use crate::model::policy::ALL_COPIES;
+    use crate::model::topology::NodeId;
+
+    #[test]
+    fn warns_if_the_missing_blobs_do_not_fit() {
+        let warns = |copies: u32, free_gib: u64| {
+            let mut inputs = with_learner(&[1, 2, 3, 4]);
+            inputs.placement_rules.copies = copies;
+            inputs.placements = vec![placement(&[1, 2, 3], 9, 50 << 30)];
+            let status = inputs.statuses.get_mut(&NodeId(4)).unwrap();
+            status.disk_total = 100 << 30;
+            status.disk_free = free_gib << 30;
+            let conditions = inputs.node_conditions(&inputs.nodes[3]);
+            conditions
+                .iter()
+                .any(|condition| codes::DISK_TOO_SMALL.matches(condition))
+        };
+        assert!(
+            warns(ALL_COPIES, 52),
+            "the backfill leaves space for pushes"
+        );
+        assert!(!warns(ALL_COPIES, 60));
+        assert!(!warns(3, 52), "the region receives nothing");
     }
 }

@@ -27,7 +27,7 @@ pub struct Resolved<T> {
 pub struct Effective {
     /// The number of regions that must store each blob before a push is acknowledged.
     pub ack: Resolved<u32>,
-    /// The number of regions that should eventually store each blob.
+    /// The number of regions that should eventually store each blob, or `ALL_COPIES`.
     pub copies: Resolved<u32>,
     /// Whether an image may reference missing blobs.
     pub sparse: Resolved<bool>,
@@ -117,7 +117,7 @@ impl Effective {
     }
 }
 
-/// The default `ack` and `copies`, which are chosen when the cluster is created.
+/// The default `ack` and `copies`, which the cluster record stores.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Defaults {
     pub ack: u32,

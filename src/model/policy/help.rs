@@ -22,9 +22,9 @@ impl Key {
                 "Number of regions that must store every blob before a push is acknowledged",
             ),
             Key::Copies => (
-                "1 to 7",
-                "3",
-                "Number of regions that eventually store each blob",
+                "all, or 1 to 7",
+                "all",
+                "Number of regions that eventually store each blob. With all, every allowed region does",
             ),
             Key::Sparse => (
                 "refuse or allow",
@@ -127,11 +127,16 @@ impl Key {
 
 #[cfg(test)]
 mod tests {
-    use crate::model::policy::{Defaults, Effective, Settings};
+    use crate::model::policy::{ALL_COPIES, Defaults, Effective, Settings};
 
     #[test]
     fn documented_defaults_match_actual_defaults() {
-        for (key, value, _) in Effective::from(Defaults { ack: 2, copies: 3 }).entries() {
+        for (key, value, _) in Effective::from(Defaults {
+            ack: 2,
+            copies: ALL_COPIES,
+        })
+        .entries()
+        {
             let mut settings = Settings::default();
             settings.set(key, key.help().default).unwrap();
             assert_eq!(settings.get(key), Some(value), "{key}");

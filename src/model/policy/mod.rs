@@ -8,6 +8,7 @@ pub(crate) mod admission;
 #[cfg(test)]
 mod admission_tests;
 mod candidate;
+mod copies;
 mod delegate;
 mod durations;
 mod effective;
@@ -33,6 +34,7 @@ pub(crate) mod vulnerabilities;
 
 pub(crate) use admission::Admission;
 pub(crate) use candidate::{Candidate, PULL_RESOLUTION_MS, PullCoverage, RankClass};
+pub(crate) use copies::{ALL_COPIES, DURABLE_COPIES, format_copies, required_copies};
 pub(crate) use delegate::Delegate;
 pub(crate) use effective::Effective;
 pub use effective::{Defaults, resolve};

@@ -11,9 +11,13 @@
 //! service), or all of them if there are too few. `shared_stores.rs` has the rule for regions that
 //! share a store. A blob may be stored only in regions that one of its requirements allows
 //! (invariant A20).
+//!
+//! `copies=all` is a requirement of three replicas. Only `CopyRules::is_backfilled_in` knows about
+//! the further ones, so a region that lacks them affects no decision about durability.
 
 use std::collections::BTreeSet;
 
+use crate::model::policy::copies::{ALL_COPIES, required_copies};
 use crate::model::policy::effective::Effective;
 use crate::model::policy::prefix::ALL;
 use crate::model::policy::regions::Regions;
@@ -75,6 +79,8 @@ impl Effective {
 pub struct ReplicaRequirements {
     /// The highest replica count among prefix policies that set no regions, or 0 if there is none.
     by_prefix: u32,
+    /// Whether one of those policies sets `copies=all`, which counts as three in `by_prefix`.
+    all_by_prefix: bool,
     /// Whether every link has a prefix requirement, so the registry-wide one does not apply.
     only_by_prefix: bool,
     /// The replica count and regions of each requirement that restricts regions, sorted.
@@ -83,6 +89,8 @@ pub struct ReplicaRequirements {
 
 /// The flag bit for `only_by_prefix` in the encoded byte. The low three bits hold the count.
 const ONLY_BY_PREFIX: u8 = 8;
+/// The flag bit for `all_by_prefix`.
+const ALL_BY_PREFIX: u8 = 16;
 
 impl ReplicaRequirements {
     pub fn of(blob: &pb::BlobRecord) -> ReplicaRequirements {
@@ -92,7 +100,11 @@ impl ReplicaRequirements {
         };
         for entry in &blob.wanted {
             match stored_regions(&entry.regions) {
-                None => requirements.by_prefix = requirements.by_prefix.max(entry.copies),
+                None => {
+                    let required = required_copies(entry.copies);
+                    requirements.by_prefix = requirements.by_prefix.max(required);
+                    requirements.all_by_prefix |= entry.copies == ALL_COPIES;
+                }
                 Some(regions) => requirements.regional.push((entry.copies, regions)),
             }
         }
@@ -104,12 +116,14 @@ impl ReplicaRequirements {
     }
 
     fn header_byte(&self) -> u8 {
-        let count = u8::try_from(self.by_prefix).unwrap_or(7).min(7);
+        let mut byte = u8::try_from(self.by_prefix).unwrap_or(7).min(7);
         if self.only_by_prefix {
-            count | ONLY_BY_PREFIX
-        } else {
-            count
+            byte |= ONLY_BY_PREFIX;
         }
+        if self.all_by_prefix {
+            byte |= ALL_BY_PREFIX;
+        }
+        byte
     }
 
     /// Encodes requirements that restrict no regions. Returns 0 if no prefix sets a count.
@@ -123,12 +137,13 @@ impl ReplicaRequirements {
     pub fn from_byte(header_byte: u8) -> ReplicaRequirements {
         ReplicaRequirements {
             by_prefix: u32::from(header_byte & 7),
+            all_by_prefix: header_byte & ALL_BY_PREFIX != 0,
             only_by_prefix: header_byte & ONLY_BY_PREFIX != 0,
             regional: Vec::new(),
         }
     }
 
-    /// Encodes the count and flag as one byte, followed by the count, the names and a NUL for each
+    /// Encodes the count and flags as one byte, followed by the count, the names and a NUL for each
     /// requirement that restricts regions.
     pub fn to_bytes(&self) -> Vec<u8> {
         let mut bytes = vec![self.header_byte()];
@@ -157,7 +172,7 @@ impl ReplicaRequirements {
 /// Holds the inputs that all blobs share, the registry-wide policy and the available regions.
 #[derive(Clone, Debug, Default)]
 pub struct CopyRules {
-    /// The registry-wide replica count.
+    /// The registry-wide replica count, or `ALL_COPIES`.
     pub copies: u32,
     /// The regions that the registry-wide policy allows.
     pub regions: Regions,
@@ -181,7 +196,11 @@ impl CopyRules {
             (0, regions) => (self.copies, regions),
             (copies, regions) => (*copies, regions),
         });
-        by_default.into_iter().chain(by_prefix).chain(regional)
+        let all_by_prefix = requirements
+            .all_by_prefix
+            .then_some((ALL_COPIES, &self.regions));
+        let unrestricted = [by_default, by_prefix, all_by_prefix].into_iter().flatten();
+        unrestricted.chain(regional)
     }
 
     fn data_regions_in(&self, regions: &Regions) -> BTreeSet<RegionName> {
@@ -194,6 +213,16 @@ impl CopyRules {
     pub(crate) fn allows(&self, requirements: &ReplicaRequirements, region: &RegionName) -> bool {
         self.resolved_requirements(requirements)
             .any(|(_, regions)| regions.has(region))
+    }
+
+    /// Returns whether `copies=all` puts the blob in `region`, if that is a data region.
+    pub(crate) fn is_backfilled_in(
+        &self,
+        requirements: &ReplicaRequirements,
+        region: &RegionName,
+    ) -> bool {
+        self.resolved_requirements(requirements)
+            .any(|(copies, regions)| copies == ALL_COPIES && regions.has(region))
     }
 
     /// Returns the candidate regions for the next replica, or `None` if the replicas in `live` meet
@@ -218,7 +247,8 @@ impl CopyRules {
         let mut candidates = BTreeSet::new();
         for (copies, regions) in self.resolved_requirements(requirements) {
             let eligible = self.data_regions_in(regions);
-            let needed = eligible.len().min(copies.min(max_copies) as usize);
+            let required = required_copies(copies).min(max_copies);
+            let needed = eligible.len().min(required as usize);
             let target = self.stores.target(&eligible, needed);
             let held = || live.iter().filter(|region| regions.has(region));
             if !target.is_met_by(held()) {
@@ -229,7 +259,7 @@ impl CopyRules {
         (!candidates.is_empty()).then_some(candidates)
     }
 
-    /// Returns the number of regions that should eventually store the blob.
+    /// Returns the number of replicas below which the blob is under-replicated.
     pub(crate) fn target_replica_count(&self, requirements: &ReplicaRequirements) -> usize {
         let mut chosen = BTreeSet::new();
         while let Some(next) = self
@@ -346,6 +376,27 @@ mod tests {
     }
 
     #[test]
+    fn all_requires_three_replicas_and_keeps_a_higher_number() {
+        let mut blob = new_blob();
+        let r5 = "r5".parse().unwrap();
+        let is_backfilled = |blob: &pb::BlobRecord, by_default: u32| {
+            let stored = ReplicaRequirements::from_byte(ReplicaRequirements::of(blob).to_byte());
+            rules(by_default, "*").is_backfilled_in(&stored, &r5)
+        };
+        count(&mut blob, None, Some(&demand(2, "")));
+        assert!(
+            !is_backfilled(&blob, ALL_COPIES),
+            "the prefix overrides the default"
+        );
+        count(&mut blob, None, Some(&demand(ALL_COPIES, "")));
+        assert!(is_backfilled(&blob, 1));
+        assert_eq!(copies(&blob, 1), 3);
+        count(&mut blob, None, Some(&demand(4, "")));
+        assert!(is_backfilled(&blob, 1));
+        assert_eq!(copies(&blob, 1), 4);
+    }
+
+    #[test]
     fn removing_last_default_link_drops_default_requirement() {
         let mut blob = pb::BlobRecord {
             links_counted: true,
@@ -410,6 +461,7 @@ mod tests {
             for only_by_prefix in [false, true] {
                 let mut requirements = ReplicaRequirements {
                     by_prefix,
+                    all_by_prefix: by_prefix == 4,
                     only_by_prefix,
                     regional: Vec::new(),
                 };

@@ -1,6 +1,7 @@
 //! The policy settings of one repository prefix, such as `team` or `*`, and their conversion to and
 //! from text and stored records.
 
+use crate::model::policy::copies::{ALL_COPIES, format_copies};
 use crate::model::policy::delegate::Delegate;
 use crate::model::policy::durations::{
     KEEP_UNTAGGED, NO_RECYCLE_BIN, format_days, format_min_age, parse_min_age, parse_recycle_bin,
@@ -16,8 +17,7 @@ use crate::model::policy::signers::{Signers, Unsigned};
 use crate::model::policy::vulnerabilities::{Excepted, Findings};
 use crate::model::proto::state::v1 as pb;
 
-/// The maximum for `ack` and `copies`. No cluster has more regions, because each region has a voter
-/// and each voter slows down writes.
+/// The highest number for `ack` and `copies`. A placement key has three bits for the latter.
 const MAX_REGIONS: u32 = 7;
 
 fn sparse_keyword(is_allowed: bool) -> &'static str {
@@ -63,12 +63,23 @@ fn check_region_count(key: Key, number: Option<u32>) -> Result<u32, Invalid> {
     }
 }
 
+fn parse_copies(value: &str) -> Result<u32, Invalid> {
+    if value == "all" {
+        return Ok(ALL_COPIES);
+    }
+    check_region_count(Key::Copies, value.parse().ok()).map_err(|_| {
+        Invalid(format!(
+            "copies must be a number of regions from 1 to {MAX_REGIONS}, or all"
+        ))
+    })
+}
+
 /// The settings of one prefix. A key that is `None` is inherited from a shorter prefix.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Settings {
     /// The number of regions that must store each blob before a push is acknowledged.
     pub ack: Option<u32>,
-    /// The number of regions that should eventually store each blob.
+    /// The number of regions that should eventually store each blob, or `ALL_COPIES`.
     pub copies: Option<u32>,
     /// Whether an image may reference missing blobs.
     pub sparse: Option<bool>,
@@ -117,7 +128,7 @@ impl Settings {
     pub fn set(&mut self, key: Key, value: &str) -> Result<(), Invalid> {
         match key {
             Key::Ack => self.ack = Some(check_region_count(key, value.parse().ok())?),
-            Key::Copies => self.copies = Some(check_region_count(key, value.parse().ok())?),
+            Key::Copies => self.copies = Some(parse_copies(value)?),
             Key::Sparse => self.sparse = parse_flag(key, value, sparse_keyword)?,
             Key::Immutable => self.immutable = Some(value.parse()?),
             Key::Visibility => self.public = parse_flag(key, value, visibility_keyword)?,
@@ -172,7 +183,7 @@ impl Settings {
         };
         match key {
             Key::Ack => self.ack.map(|n| n.to_string()),
-            Key::Copies => self.copies.map(|n| n.to_string()),
+            Key::Copies => self.copies.map(format_copies),
             Key::Sparse => format_flag(self.sparse, sparse_keyword),
             Key::Immutable => self.immutable.as_ref().map(|i| i.as_str().to_owned()),
             Key::Visibility => format_flag(self.public, visibility_keyword),
@@ -260,7 +271,10 @@ impl TryFrom<&pb::PolicyRecord> for Settings {
         let recycle_bin = |days| parse_recycle_bin(&format_days(days, NO_RECYCLE_BIN));
         Ok(Settings {
             ack: number(Key::Ack, record.ack)?,
-            copies: number(Key::Copies, record.copies)?,
+            copies: match record.copies {
+                Some(ALL_COPIES) => Some(ALL_COPIES),
+                copies => number(Key::Copies, copies)?,
+            },
             sparse: record.sparse,
             immutable: record.immutable.as_deref().map(str::parse).transpose()?,
             public: record.public,
@@ -306,6 +320,8 @@ mod tests {
             (Key::Ack, "8"),
             (Key::Copies, "-1"),
             (Key::Copies, "two"),
+            (Key::Copies, "255"),
+            (Key::Ack, "all"),
             (Key::Sparse, "true"),
             (Key::Immutable, ""),
             (Key::Immutable, "^v"),
@@ -379,6 +395,14 @@ mod tests {
             ..Default::default()
         };
         assert!(Settings::try_from(&bad).is_err());
+    }
+
+    #[test]
+    fn all_copies_round_trips() {
+        let settings = set(&[(Key::Copies, "all")]);
+        assert_eq!(settings.get(Key::Copies).as_deref(), Some("all"));
+        let record = pb::PolicyRecord::from(&settings);
+        assert_eq!(Settings::try_from(&record), Ok(settings));
     }
 
     proptest! {

@@ -4,7 +4,8 @@
 //! state that this node has it. A prefetch is a fetch that an operator requested.
 
 use std::collections::HashSet;
-use std::sync::{Mutex, MutexGuard};
+use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard};
 
 use tokio::sync::mpsc;
 
@@ -29,6 +30,25 @@ pub(crate) struct RepairQueue {
     /// Fetched blobs that are waiting to be registered as cached copies.
     cached: mpsc::Sender<Digest>,
     pub(super) prefetches: mpsc::Sender<Vec<SizedBlob>>,
+    /// The number of [`FirstFillPriority`] guards.
+    first_fills: AtomicUsize,
+}
+
+/// Reserves the link for the region's first fill until it is dropped: the backfill fetches only new
+/// blobs, and the leader's repairs run one at a time.
+pub(crate) struct FirstFillPriority(Arc<RepairQueue>);
+
+impl FirstFillPriority {
+    pub(super) fn new(repairs: &Arc<RepairQueue>) -> FirstFillPriority {
+        repairs.first_fills.fetch_add(1, Ordering::Relaxed);
+        FirstFillPriority(repairs.clone())
+    }
+}
+
+impl Drop for FirstFillPriority {
+    fn drop(&mut self) {
+        self.0.first_fills.fetch_sub(1, Ordering::Relaxed);
+    }
 }
 
 /// The receiving side of [`RepairQueue`].
@@ -51,6 +71,7 @@ impl RepairQueue {
             replicated,
             cached,
             prefetches,
+            first_fills: AtomicUsize::new(0),
         };
         let queues = RepairReceivers {
             queue: queue_rx,
@@ -80,6 +101,25 @@ impl RepairQueue {
         blobs.len()
     }
 
+    /// Like [`Self::add`], for the leader's requests. During the first fill, it accepts one repair at
+    /// a time, which is enough for the leader to see progress.
+    pub(super) fn add_assigned(&self, blobs: &[SizedBlob]) -> usize {
+        if !self.has_first_fill() {
+            return self.add(blobs);
+        }
+        let capacity = usize::from(self.pending() == 0);
+        self.add(&blobs[..capacity.min(blobs.len())])
+    }
+
+    /// Returns the number of repairs that are queued or running.
+    pub(super) fn pending(&self) -> usize {
+        self.requested().len()
+    }
+
+    pub(super) fn has_first_fill(&self) -> bool {
+        self.first_fills.load(Ordering::Relaxed) > 0
+    }
+
     /// Marks a repair as finished, so that it can be requested again.
     pub fn remove(&self, digest: &Digest) {
         self.requested().remove(digest);
@@ -94,5 +134,23 @@ impl RepairQueue {
     /// readers also find unregistered copies by asking peers.
     pub fn register_cached(&self, digest: &Digest) {
         let _ = self.cached.try_send(digest.clone());
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::oci::Algorithm;
+
+    #[test]
+    fn first_fill_limits_assigned_repairs_to_one() {
+        let (repairs, _receivers) = RepairQueue::new();
+        let repairs = Arc::new(repairs);
+        let blobs = [1, 2, 3].map(|byte| (Digest::of(Algorithm::Sha256, &[byte]), 1));
+        let priority = FirstFillPriority::new(&repairs);
+        assert_eq!(repairs.add_assigned(&blobs), 1);
+        assert_eq!(repairs.add_assigned(&blobs[1..]), 0);
+        drop(priority);
+        assert_eq!(repairs.add_assigned(&blobs[1..]), 2);
     }
 }

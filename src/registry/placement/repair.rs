@@ -19,14 +19,16 @@ use crate::model::proto::state::v1::command::Body;
 use crate::registry::error::Error;
 use crate::registry::local::node::LocalNode;
 use crate::registry::placement::inventory::Inventory;
-use crate::registry::placement::queue::{MAX_QUEUED_PREFETCHES, RepairQueue, SizedBlob};
+use crate::registry::placement::queue::{
+    FirstFillPriority, MAX_QUEUED_PREFETCHES, RepairQueue, SizedBlob,
+};
 use crate::registry::pull::fetcher::BlobFetcher;
 use crate::util::backoff::Backoff;
 use crate::util::budget::Budget;
 use crate::util::loops::Source;
 
 /// Limits concurrent repairs to 32 small blobs or 4 large ones.
-const MAX_PERMITS: u32 = 32;
+pub(super) const MAX_PERMITS: u32 = 32;
 /// A repair takes one permit per this many bytes, up to a quarter of all permits.
 const BYTES_PER_PERMIT: u64 = 1 << 20;
 /// The minimum time between two log entries that register the same kind of copy.
@@ -41,7 +43,7 @@ const MAX_CONCURRENT_PREFETCHES: usize = 4;
 const MAX_PREFETCH_ATTEMPTS: u32 = 5;
 const PREFETCH_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(8));
 
-fn permits(size: u64) -> u32 {
+pub(super) fn permits(size: u64) -> u32 {
     let permits = size
         .div_ceil(BYTES_PER_PERMIT)
         .clamp(1, u64::from(MAX_PERMITS / 4));
@@ -63,7 +65,12 @@ impl Repairer {
         if !self.node.peers.can_store(self.node.id()) {
             return 0;
         }
-        self.repairs.add(blobs)
+        self.repairs.add_assigned(blobs)
+    }
+
+    /// Makes repairs and the backfill yield to the first fill, until the result is dropped.
+    pub fn prioritize_first_fill(&self) -> FirstFillPriority {
+        FirstFillPriority::new(&self.repairs)
     }
 
     /// Runs queued repairs concurrently. A failed repair is not retried here.

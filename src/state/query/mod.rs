@@ -41,6 +41,7 @@ pub(crate) use placement::policies::AckPolicy;
 #[cfg(test)]
 pub(crate) use placement::risk::Risk;
 pub(crate) use placement::risk::Serving;
+pub(crate) use placement::shares::{RegionShare, ReplicaOutlook};
 pub(crate) use placement::under_replicated::UnderReplicatedPush;
 pub(crate) use view::Cluster;
 pub(crate) use view::LastBackups;

@@ -3,7 +3,8 @@
 use std::io;
 
 use crate::model::policy::{
-    ALL, Effective, Immutable, Key, KeylessSigner, Prefix, Unsigned, is_under,
+    ALL, ALL_COPIES, Effective, Immutable, Key, KeylessSigner, Prefix, Unsigned, format_copies,
+    is_under,
 };
 use crate::model::scanner::Scanner;
 use crate::state::View;
@@ -63,12 +64,13 @@ fn value_warnings(keys: &[Key], policy: &Effective, view: &View) -> io::Result<V
         }
         if data_regions.len() > 1 && (ack == 1 || copies == 1) {
             warnings.push(format!(
-                "with ack={ack} and copies={copies}, acknowledged images can be lost if one region is lost"
+                "with ack={ack} and copies={}, acknowledged images can be lost if one region is lost",
+                format_copies(copies)
             ));
         }
     }
     for (key, number) in [(Key::Ack, ack), (Key::Copies, copies)] {
-        if is_changed(key) && number as usize > regions {
+        if is_changed(key) && number != ALL_COPIES && number as usize > regions {
             warnings.push(format!(
                 "{key}={number} exceeds the number of regions that can store these blobs; the \
                  effective value is {regions} until more regions join"

@@ -15,7 +15,7 @@ const REGION_COUNTS = { choices: Object.fromEntries([1, 2, 3, 4, 5, 6, 7].map(co
 /** @type {Record<string, Control | undefined>} */
 const CONTROLS = {
   ack: REGION_COUNTS,
-  copies: REGION_COUNTS,
+  copies: { choices: { ...REGION_COUNTS.choices, all: 'All regions' } },
   visibility: { choices: { private: 'Private', public: 'Public: anyone can pull' } },
   immutable: { choices: { false: 'No tags', true: 'All tags' }, custom: { option: 'Tags that match patterns', label: 'Patterns', placeholder: 'v*,release-*' } },
   quota: { choices: { none: 'No limit' }, custom: { option: 'Limit storage', label: 'Size', units: ['GB', 'TB', 'MB', 'GiB', 'TiB', 'MiB'] } },

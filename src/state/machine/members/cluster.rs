@@ -4,6 +4,7 @@
 //! The *cluster version* is the highest command version that nodes may propose. An operator raises
 //! it after all nodes have been upgraded.
 
+use crate::model::policy::ALL_COPIES;
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::RegionName;
 use crate::state::keys;
@@ -83,6 +84,8 @@ impl Apply<'_> {
             && !self.supports(version::VERSION_WITH_SAFE_DEFAULTS)?
         {
             self.require_upstream_logins()?;
+            self.keep_default_copies()?;
+            record.copies = ALL_COPIES;
         }
         record.version = raise.to;
         self.tx.put(keys::CLUSTER, &record);

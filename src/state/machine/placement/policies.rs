@@ -17,7 +17,9 @@ use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::images::links::RepositoryManifest;
 use crate::state::machine::placement::placements;
 use crate::state::machine::refusal::{self, Refusal, invalid};
-use crate::state::machine::version::{VERSION_WITH_DRAINS, VERSION_WITH_RULE_CONFIRMATIONS};
+use crate::state::machine::version::{
+    VERSION_WITH_DRAINS, VERSION_WITH_RULE_CONFIRMATIONS, VERSION_WITH_SAFE_DEFAULTS,
+};
 
 /// The maximum number of prefixes with a policy. Keeps the list readable for an operator.
 const MAX_POLICIES: usize = 1000;
@@ -103,6 +105,28 @@ impl Apply<'_> {
             settings.unset(key);
         }
         self.change_policy(&prefix, &before, &settings)
+    }
+
+    /// Returns the default of `copies` if changing it to `all` would start transfers, because it
+    /// applies and the cluster has more data regions. Returns `None` once the upgrade is finalized.
+    pub(crate) fn copies_kept_at_finalize(&self) -> io::Result<Option<u32>> {
+        if self.supports(VERSION_WITH_SAFE_DEFAULTS)? {
+            return Ok(None);
+        }
+        let copies = self.policy(&Prefix::All)?.copies;
+        let data_regions = placements::data_regions(&self.nodes()?, None, false);
+        let is_kept = copies.from.is_none() && data_regions.len() > copies.value as usize;
+        Ok(is_kept.then_some(copies.value))
+    }
+
+    /// Turns the default of `copies` into a policy of `*`, if changing it would start transfers.
+    pub(crate) fn keep_default_copies(&mut self) -> io::Result<()> {
+        if let Some(copies) = self.copies_kept_at_finalize()? {
+            let mut record = self.tx.get(keys::policy(ALL))?.unwrap_or_default();
+            record.copies = Some(copies);
+            self.tx.put(keys::policy(ALL), &record);
+        }
+        Ok(())
     }
 
     fn unknown_region(&self, regions: &Regions) -> io::Result<Option<RegionName>> {

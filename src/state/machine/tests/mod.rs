@@ -5,6 +5,7 @@
 
 mod account_properties;
 pub mod accounts;
+mod all_copies;
 mod attestations;
 mod authority;
 mod backups;
@@ -13,11 +14,13 @@ mod buckets;
 mod ci;
 mod configuration;
 mod delegation;
+mod drills;
 mod encryption;
 mod exemptions;
 mod failover;
 mod gc;
 mod guard;
+mod important_images;
 mod in_use;
 mod indexes;
 mod joining;

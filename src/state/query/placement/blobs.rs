@@ -32,6 +32,14 @@ pub struct Blob {
     pub wanted: ReplicaRequirements,
 }
 
+impl Blob {
+    /// Returns the nodes that have a replica.
+    pub(crate) fn replica_holders(&self) -> Vec<NodeId> {
+        let counted = self.holders.iter().filter(|holder| holder.counted);
+        counted.map(|holder| holder.node).collect()
+    }
+}
+
 impl View {
     pub fn blob(&self, digest: &Digest) -> io::Result<Option<Blob>> {
         match self.get(keys::blob(digest))? {

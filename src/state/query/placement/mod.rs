@@ -5,4 +5,5 @@ pub(super) mod lost;
 pub(super) mod policies;
 pub(super) mod replicas;
 pub(super) mod risk;
+pub(super) mod shares;
 pub(super) mod under_replicated;

@@ -229,6 +229,11 @@ impl View {
         ))
     }
 
+    /// Returns the `copies` value that finalizing the upgrade would set on `*`, if any.
+    pub(crate) fn copies_kept_at_finalize(&self) -> io::Result<Option<u32>> {
+        self.dry_run(|apply| apply.copies_kept_at_finalize())
+    }
+
     /// Returns a prefix whose blobs still need a recount after its `copies` or `regions` changed.
     pub fn copies_walk(&self) -> io::Result<Option<String>> {
         Ok(self.names(keys::COPIES_WALKS, None, 1)?.pop())
