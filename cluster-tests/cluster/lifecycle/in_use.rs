@@ -165,7 +165,10 @@ async fn a_warm_region_removes_the_risk_for_a_running_image() {
     );
     eventually("replicas in r2", TIMEOUT, || async {
         let list = cluster.client(1).json("/api/v1/in-use").await?;
-        (list["problems"][0]["detail"] == "not replicated to r9").then_some(())
+        let detail = list["problems"][0]["detail"].as_str()?;
+        detail
+            .starts_with("not replicated to r9; r9 is not a member")
+            .then_some(())
     })
     .await;
     assert!(run_json(&cluster, 1, &["risk", "--lose", "r1"])["unpullable_in_use"].is_null());

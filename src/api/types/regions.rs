@@ -68,6 +68,14 @@ pub struct RoleRequest {
     pub role: Role,
 }
 
+/// Response body of `POST /api/v1/regions/{name}/end-wait`.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct WaitEnded {
+    pub region: String,
+    /// Whether the region was waiting for its first fill.
+    pub was_waiting: bool,
+}
+
 /// Response body of `POST /api/v1/regions/{name}/reclaim`.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct PrefixReclaimed {
@@ -156,11 +164,6 @@ pub struct JoinTokenRequest {
     pub dry_run: bool,
 }
 
-/// The reason that a cluster without the built-in CA refuses a request for a join token. A dry run
-/// reports it at the start of a warning.
-pub(crate) const NO_JOIN_TOKENS: &str =
-    "this cluster does not sign certificates itself, so it cannot issue join tokens";
-
 /// The token and settings that a new region needs to join, and the effect on the cluster.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct JoinInvitation {
@@ -184,6 +187,33 @@ pub struct JoinInvitation {
     /// Whether a node that joins without the token gets its configured role instead of `role`.
     #[serde(default)]
     pub is_role_open: bool,
+    /// Whether the cluster issues no join tokens, so that the new node needs a certificate from the operator's CA.
+    #[serde(default)]
+    pub needs_own_certificate: bool,
+    /// How much of the registry the region will receive. Null for a witness or a standby.
+    #[serde(default)]
+    pub expected_fill: Option<ExpectedFill>,
+}
+
+/// The replicas that a new region will receive under the current policies.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct ExpectedFill {
+    pub bytes: u64,
+    /// The size of all referenced blobs of the registry.
+    pub total_bytes: u64,
+    /// The policies whose `copies` will be below the number of their regions.
+    pub limits: Vec<CopiesLimit>,
+    /// Whether the cluster version allows `copies=all`.
+    pub supports_all: bool,
+}
+
+/// A policy that leaves some of its regions without a replica.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct CopiesLimit {
+    pub prefix: String,
+    pub copies: u32,
+    /// The number of data regions that the policy allows, including the new one.
+    pub regions: u32,
 }
 
 /// The number of revoked join tokens.
@@ -272,4 +302,12 @@ pub(crate) struct RegistryAddresses {
     pub urls: std::collections::BTreeSet<String>,
     /// The regions that did not respond, and whose URLs may be missing.
     pub unreachable: Vec<String>,
+    /// The URLs of each responding region.
+    #[serde(default)]
+    pub regions: std::collections::BTreeMap<String, std::collections::BTreeSet<String>>,
+    #[serde(default)]
+    pub cluster_id: String,
+    /// False if the responding node may have missed a change of the membership.
+    #[serde(default)]
+    pub is_current: bool,
 }

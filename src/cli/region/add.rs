@@ -11,7 +11,7 @@ use std::io::IsTerminal;
 use std::net::SocketAddr;
 
 use crate::api::endpoints::{CancelJoins, CreateJoinToken, ListRegions, SetPolicy};
-use crate::api::types::{JoinInvitation, JoinTokenRequest, NO_JOIN_TOKENS, PolicyValues};
+use crate::api::types::{ExpectedFill, JoinInvitation, JoinTokenRequest, PolicyValues};
 use crate::cli::images::risk::{current_impact, render_images};
 use crate::cli::output::Format;
 use crate::cli::region::tolerance::render_tolerance;
@@ -277,11 +277,40 @@ fn render_effect(invitation: &JoinInvitation) -> String {
             let warnings = String::from_iter(warnings.map(|text| format!("warning: {text}\n")));
             format!("a standby node will join {region}\n{warnings}")
         }
-        _ => format!(
-            "{region} will join as a {role}\n{}",
-            render_tolerance(&invitation.tolerance)
-        ),
+        _ => {
+            let fill = invitation.expected_fill.as_ref();
+            format!(
+                "{region} will join as a {role}\n{}{}",
+                render_tolerance(&invitation.tolerance),
+                fill.map_or_else(String::new, |fill| render_fill(region, fill))
+            )
+        }
     }
+}
+
+fn render_fill(region: &str, fill: &ExpectedFill) -> String {
+    let total = output::bytes(fill.total_bytes);
+    let mut text = if fill.total_bytes == 0 {
+        String::new()
+    } else if fill.bytes == fill.total_bytes {
+        format!("{region} will receive all {total} of the registry\n")
+    } else {
+        let bytes = output::bytes(fill.bytes);
+        format!("{region} will receive {bytes} of the registry's {total}\n")
+    };
+    for limit in &fill.limits {
+        let prefix = &limit.prefix;
+        let value = match fill.supports_all {
+            true => "all".to_owned(),
+            false => limit.regions.to_string(),
+        };
+        text += &format!(
+            "the policy of {prefix} stores each blob in only {} of {} regions; to store it in all of them, run \
+             `roadstead policy set '{prefix}' copies={value}`\n",
+            limit.copies, limit.regions
+        );
+    }
+    text
 }
 
 fn render(added: &Added<'_>, hours: u64, dry_run: bool) -> String {
@@ -291,8 +320,6 @@ fn render(added: &Added<'_>, hours: u64, dry_run: bool) -> String {
     } = added;
     let JoinInvitation { region, role, .. } = invitation;
     let mut text = String::new();
-    let mut warnings = invitation.tolerance.warnings.iter();
-    let has_no_tokens = warnings.any(|warning| warning.starts_with(NO_JOIN_TOKENS));
     match command {
         None if !dry_run => {
             text + &format!(
@@ -300,7 +327,7 @@ fn render(added: &Added<'_>, hours: u64, dry_run: bool) -> String {
                  start the new node with `cluster.join`, or undo this with `roadstead region cancel-add {region}`\n"
             )
         }
-        None if has_no_tokens => text + "\nnothing was changed\n",
+        None if invitation.needs_own_certificate => text + "\nnothing was changed\n",
         None => {
             text + &format!(
                 "\nnothing was changed; if the nodes have `cluster.regions`, list {region} there and start its node; \
@@ -343,7 +370,7 @@ mod tests {
     fn render(added: &Added<'_>, hours: u64, dry_run: bool) -> String {
         render_effect(added.invitation) + &super::render(added, hours, dry_run)
     }
-    use crate::api::types::{FromTo, Tolerance};
+    use crate::api::types::{CopiesLimit, FromTo, Tolerance};
 
     fn invitation(token: Option<&str>) -> JoinInvitation {
         let one_to_two = FromTo {
@@ -356,6 +383,8 @@ mod tests {
             token: token.map(str::to_owned),
             is_listed: false,
             is_role_open: false,
+            needs_own_certificate: false,
+            expected_fill: None,
             expires_at_ms: None,
             join: vec!["192.0.2.1:5010".to_owned()],
             raft_profile: "global".to_owned(),
@@ -422,6 +451,47 @@ mod tests {
             .unwrap()
             .join(" ");
         assert!(!command.contains("--registry"), "{command}");
+    }
+
+    #[test]
+    fn says_how_much_the_region_receives() {
+        let mut fill = ExpectedFill {
+            bytes: 2048,
+            total_bytes: 2048,
+            limits: Vec::new(),
+            supports_all: true,
+        };
+        assert_eq!(
+            render_fill("r4", &fill),
+            "r4 will receive all 2.0 KiB of the registry\n"
+        );
+        fill.bytes = 0;
+        fill.limits.push(CopiesLimit {
+            prefix: "*".to_owned(),
+            copies: 3,
+            regions: 4,
+        });
+        let text = render_fill("r4", &fill);
+        assert!(text.starts_with("r4 will receive 0 B of the registry's 2.0 KiB\n"));
+        assert!(text.contains("policy set '*' copies=all"), "{text}");
+        fill.supports_all = false;
+        assert!(render_fill("r4", &fill).contains("policy set '*' copies=4"));
+    }
+
+    #[test]
+    fn dry_run_offers_no_token_if_the_cluster_issues_none() {
+        for needs_own_certificate in [true, false] {
+            let invitation = JoinInvitation {
+                needs_own_certificate,
+                ..invitation(None)
+            };
+            let added = Added {
+                invitation: &invitation,
+                command: None,
+            };
+            let offers_token = render(&added, 24, true).contains("create a join token");
+            assert_eq!(offers_token, !needs_own_certificate);
+        }
     }
 
     #[test]

@@ -298,23 +298,28 @@ fn cold_regions(
             warm.remove(region.as_str());
         }
     }
+    if warm.is_empty() {
+        return Ok(None);
+    }
     let allowed = view.regions(&image.repository)?;
     let excluded = warm
         .iter()
         .flat_map(|name| name.parse())
         .any(|region| !allowed.has(&region));
-    let reason = if excluded {
+    let mut reason = if excluded {
         format!("; the policy is regions={allowed}")
     } else {
         String::new()
     };
+    let nodes = [view.nodes()?, view.awaited_nodes()?].concat();
+    for name in &warm {
+        if nodes.iter().all(|node| node.region.as_str() != *name) {
+            reason += &format!("; {name} is not a member, so remove it from the report's `--warm`");
+        }
+    }
     let cold = Vec::from_iter(warm).join(", ");
-    Ok((!cold.is_empty()).then(|| {
-        (
-            ReportedProblem::COLD,
-            format!("not replicated to {cold}{reason}"),
-        )
-    }))
+    let detail = format!("not replicated to {cold}{reason}");
+    Ok(Some((ReportedProblem::COLD, detail)))
 }
 
 /// Evaluates the pull policies for a caller without exemptions.

@@ -10,10 +10,11 @@ use crate::api::admin::call::{
     Api, ApiError, ApiResult, Caller, Route, UnreadBody, active_node, node_statuses, route,
     unavailable,
 };
+use crate::api::admin::regions::expected_fill::expected_fill;
 use crate::api::admin::regions::node::member_node;
 use crate::api::admin::regions::tolerance::tolerance;
 use crate::api::endpoints::{CancelJoins, CreateJoinToken};
-use crate::api::types::{Cancelled, JoinInvitation, JoinTokenRequest, NO_JOIN_TOKENS};
+use crate::api::types::{Cancelled, JoinInvitation, JoinTokenRequest};
 use crate::cluster::enrollment::{new_join_token, signing_ca};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
@@ -32,6 +33,8 @@ pub fn routes() -> Vec<Route> {
 
 const HINT: &str =
     "list the regions with `roadstead status`; see docs/operate/regions.md for how to add one";
+const NO_JOIN_TOKENS: &str =
+    "this cluster does not sign certificates itself, so it cannot issue join tokens";
 const DEFAULT_LIFETIME_HOURS: u64 = 24;
 /// Two weeks. A token admits a node to the cluster, so it should not stay valid for long.
 const MAX_LIFETIME_HOURS: u64 = 24 * 14;
@@ -77,7 +80,7 @@ async fn create(
         ));
     }
     if request.dry_run {
-        if signing_ca(&api.metadata)?.is_none() {
+        if invitation.needs_own_certificate {
             let mut warning = format!("{NO_JOIN_TOKENS}; {}", own_certificate_steps(&region));
             if api.metadata.view().is_region_blocked(region.as_str())? {
                 warning +=
@@ -87,9 +90,7 @@ async fn create(
         }
         return Ok(Json(invitation));
     }
-    if signing_ca(&api.metadata)?.is_none()
-        && api.metadata.view().is_region_blocked(region.as_str())?
-    {
+    if invitation.needs_own_certificate && api.metadata.view().is_region_blocked(region.as_str())? {
         if chosen.is_some() {
             expect_role(&api, &caller, &region, role).await?;
         }
@@ -209,6 +210,9 @@ fn plan_join(api: &Api, region: &RegionName, role: Role) -> Result<JoinInvitatio
         Role::Standby => active_node(api, region.as_str())?.map(|node| node.target_role()),
         _ => Some(role),
     };
+    let fill = role
+        .stores_blobs()
+        .then(|| expected_fill(&api.metadata.view(), region));
     Ok(JoinInvitation {
         region: region.to_string(),
         role,
@@ -220,6 +224,8 @@ fn plan_join(api: &Api, region: &RegionName, role: Role) -> Result<JoinInvitatio
         tolerance: tolerance(&nodes, region.as_str(), effective_role),
         is_listed: api.metadata.identity().is_listed(),
         is_role_open: false,
+        needs_own_certificate: signing_ca(&api.metadata)?.is_none(),
+        expected_fill: fill.transpose()?,
     })
 }
 

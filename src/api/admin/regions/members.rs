@@ -162,8 +162,8 @@ fn removal_blockers(member: &RegionMember) -> Vec<String> {
             }
             if links > 0 {
                 blockers.push(format!(
-                    "{links} uploaded blob(s) not yet referenced by a manifest and known only to \
-                     this region"
+                    "{links} blob(s) that belong to no image are being handed over, in case a push \
+                     still needs them; drills and deleted images also leave such blobs"
                 ));
             }
         }
@@ -201,6 +201,7 @@ mod tests {
             removal_blockers(&member)
         };
         assert_eq!(blockers(2, Some(1), Some(3)).len(), 3);
+        assert!(blockers(0, Some(9), Some(0))[0].starts_with("9 blob(s) that belong to no image"));
         assert!(blockers(0, None, Some(3))[0].contains("24 h"));
         assert!(blockers(0, Some(0), Some(0)).is_empty());
     }

@@ -3,6 +3,8 @@
 
 pub mod addresses;
 pub mod changes;
+mod expected_fill;
+pub mod first_fill;
 pub mod join_tokens;
 pub mod location;
 pub mod members;

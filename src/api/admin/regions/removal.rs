@@ -92,6 +92,7 @@ pub(super) async fn plan_removal(
     tolerance
         .warnings
         .extend(inputs.departure_warnings(name, change));
+    tolerance.warnings.extend(inputs.fallback_warnings(name));
     tolerance.warnings.extend(dependents(inputs, &node));
     tolerance.warnings.extend(describe_drill(&view, name)?);
     tolerance.warnings.extend(inputs.describe_awaited_blobs());
@@ -138,7 +139,11 @@ fn dependents(inputs: &StatusInputs, node: &NodeInfo) -> Vec<String> {
         let required = inputs
             .placement_rules
             .target_replica_count(&placement.wanted);
-        placement.holders.contains(&node.id) && placement.holders.len() > required && !node.draining
+        let rules = &inputs.placement_rules;
+        placement.holders.contains(&node.id)
+            && placement.holders.len() > required
+            && !node.draining
+            && !rules.is_backfilled_in(&placement.wanted, &node.region)
     });
     let extra: u64 = extra.map(|placement| placement.blobs).sum();
     if extra > 0 {
