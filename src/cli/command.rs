@@ -5,7 +5,7 @@ use futures_util::future::LocalBoxFuture;
 
 use crate::cli::accounts::{ci, group, key, provider, token, user};
 use crate::cli::backup::recover;
-use crate::cli::connection::Connection;
+use crate::cli::connection::{Connection, Refresh, with_refresh};
 use crate::cli::images::{image, repo, risk};
 use crate::cli::kubernetes::{credential_provider, in_use};
 use crate::cli::lifecycle::{history, hold, recycle_bin, retention, usage};
@@ -358,6 +358,13 @@ pub(super) fn command_tree() -> clap::Command {
 /// Runs the subcommand.
 pub(super) fn run(cli: Cli) -> Result<(), Failure> {
     let (format, connection) = (cli.output, cli.connection);
+    let refresh = match &cli.command {
+        Command::Drill(drill::Command::Run { .. } | drill::Command::Plan { .. })
+        | Command::Selftest => Refresh::Before,
+        Command::Region(_) | Command::Status(_) => Refresh::After,
+        _ => Refresh::Periodic,
+    };
+    let shared_connection = connection.clone();
     // Boxing the future avoids compiling a copy of `block_on` for every command.
     let future: LocalBoxFuture<'static, Result<(), Failure>> = match cli.command {
         Command::Serve(mut args) => {
@@ -431,9 +438,11 @@ pub(super) fn run(cli: Cli) -> Result<(), Failure> {
         Command::Certs(command) => Box::pin(certs::run(command, format)),
         Command::Upgrade(command) => Box::pin(upgrade::run(command, connection.open()?, format)),
         Command::Verify(args) => Box::pin(verify::run(args, connection.open()?, format)),
-        Command::Selftest => Box::pin(selftest::run(connection.open()?, format)),
+        Command::Selftest => {
+            Box::pin(async move { selftest::run(connection.open()?, format).await })
+        }
     };
-    block_on_current_thread(future)
+    block_on_current_thread(Box::pin(with_refresh(shared_connection, refresh, future)))
 }
 
 /// Runs a command's future on a single-threaded runtime.

@@ -2,8 +2,10 @@
 //!
 //! The file holds no credential. Docker's configuration has that, under the addresses of the login.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::ErrorKind;
 use std::path::PathBuf;
+use std::time::{Duration, SystemTime};
 
 use serde::{Deserialize, Serialize};
 
@@ -11,16 +13,25 @@ use crate::client::Failure;
 use crate::util::atomic_file::{self, OnSyncFailure, PRIVATE_MODE};
 use crate::util::input_file;
 
-#[derive(Clone, Debug, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DefaultCluster {
-    /// The addresses of the login.
+    /// The addresses of the login. The credential is stored under the first one.
     pub servers: Vec<String>,
+    /// Those of `servers` whose regions have left the cluster.
+    #[serde(default)]
+    pub retired: Vec<String>,
     /// The other addresses that the cluster published. They get the credential of the login.
     #[serde(default)]
     pub published: Vec<String>,
     /// The contents of `--cacert`.
     #[serde(default)]
     pub ca: String,
+    /// The addresses that each region published.
+    #[serde(default)]
+    pub regions: BTreeMap<String, BTreeSet<String>>,
+    /// Empty until a region has reported it.
+    #[serde(default)]
+    pub cluster_id: String,
 }
 
 fn path() -> Option<PathBuf> {
@@ -42,7 +53,7 @@ impl DefaultCluster {
         };
         let read = || -> std::io::Result<DefaultCluster> {
             let cluster: DefaultCluster = serde_json::from_slice(&input_file::read(&path)?)?;
-            match cluster.servers.is_empty() {
+            match cluster.servers.is_empty() || cluster.addresses().is_empty() {
                 true => Err(std::io::Error::other("it lists no server")),
                 false => Ok(cluster),
             }
@@ -80,12 +91,25 @@ impl DefaultCluster {
         }
     }
 
-    /// Returns all addresses, in the order in which to try them.
+    /// Returns whether the file is older than `interval`, and then resets its age. Returns `false`
+    /// if the file cannot be changed.
+    pub(super) fn take_turn(interval: Duration) -> bool {
+        let Some(Ok(file)) = path().map(std::fs::File::open) else {
+            return false;
+        };
+        let modified = file.metadata().and_then(|metadata| metadata.modified());
+        let is_recent = modified.is_ok_and(|time| time.elapsed().is_ok_and(|age| age < interval));
+        !is_recent && file.set_modified(SystemTime::now()).is_ok()
+    }
+
+    /// Returns all current addresses, in the order in which to try them.
     pub fn addresses(&self) -> Vec<String> {
-        [&self.servers[..], &self.published].concat()
+        let all = self.servers.iter().chain(&self.published);
+        all.filter(|url| self.has(url)).cloned().collect()
     }
 
     pub fn has(&self, server: &String) -> bool {
-        self.servers.contains(server) || self.published.contains(server)
+        (self.servers.contains(server) || self.published.contains(server))
+            && !self.retired.contains(server)
     }
 }

@@ -16,6 +16,7 @@ use crate::cli::connection::password::{password_from_stdin, prompt_password};
 use crate::client::{Client, Credential, Failure};
 use crate::model::policy::admission::CLI_PRODUCT;
 use crate::net::server::admin_socket::socket_path;
+use crate::util::locks::Locked;
 use crate::util::unix_socket::socket_address;
 use crate::util::{http_client, input_file, proxy};
 
@@ -50,6 +51,9 @@ pub struct Connection {
     /// The server that last responded to any client of this command.
     #[arg(skip)]
     responder: Arc<Mutex<String>>,
+    /// The default cluster with its current addresses, which a read-only file may lack.
+    #[arg(skip)]
+    updated_cluster: Arc<OnceLock<DefaultCluster>>,
     /// Authenticate as this account; prompts for the password if it is omitted
     #[arg(
         short,
@@ -90,6 +94,30 @@ impl Connection {
         };
         let http = build_http_client(self.http_builder()?)?;
         Ok(Client::new(http, servers, credentials).sharing(self.responder.clone()))
+    }
+
+    /// Builds a client whose responses come only from its servers.
+    pub(super) fn open_without_redirects(&self) -> Result<Client, Failure> {
+        let http = self.http_builder()?.redirect(redirect::Policy::none());
+        let client = self.open_as(self.credential()?)?;
+        Ok(client.with_http(build_http_client(http)?))
+    }
+
+    /// Returns the server that last responded to this command.
+    pub(super) fn responder(&self) -> Option<String> {
+        Some(self.responder.locked().clone()).filter(|server| !server.is_empty())
+    }
+
+    /// Makes the rest of this command use `cluster` instead of the stored default cluster.
+    pub(super) fn use_default_cluster(&self, cluster: DefaultCluster) {
+        self.updated_cluster.get_or_init(|| cluster);
+    }
+
+    fn load_default_cluster(&self) -> Result<Option<DefaultCluster>, Failure> {
+        match self.updated_cluster.get() {
+            Some(cluster) => Ok(Some(cluster.clone())),
+            None => DefaultCluster::load(),
+        }
     }
 
     /// Returns the stored credential of each server. The login of the default cluster covers all of
@@ -160,7 +188,8 @@ impl Connection {
 
     /// Returns the default cluster, if all servers of this connection belong to it.
     pub fn default_cluster(&self) -> Option<DefaultCluster> {
-        let (cluster, servers) = (DefaultCluster::load().ok()??, self.servers().ok()?);
+        let cluster = self.load_default_cluster().ok()??;
+        let servers = self.servers().ok()?;
         (self.data_dir.is_none() && servers.iter().all(|server| cluster.has(server)))
             .then_some(cluster)
     }
@@ -173,10 +202,20 @@ impl Connection {
     /// Builds an HTTP client that trusts `--cacert` in addition to the system roots, as a
     /// container runtime does. A bucket or a load balancer usually has a public certificate.
     pub(crate) fn runtime_http(&self) -> Result<reqwest::Client, Failure> {
+        self.runtime_http_with_pool(usize::MAX)
+    }
+
+    /// Like [`Self::runtime_http`], with a new connection for each request.
+    pub(crate) fn unpooled_runtime_http(&self) -> Result<reqwest::Client, Failure> {
+        self.runtime_http_with_pool(0)
+    }
+
+    fn runtime_http_with_pool(&self, max_idle: usize) -> Result<reqwest::Client, Failure> {
         let ca = self.ca()?;
         let http = http_client::external(&ca, http_client::SystemRoots::Kept);
         let http =
             http.map_err(|error| Failure::failed("create the HTTP client", error.as_ref()))?;
+        let http = http.pool_max_idle_per_host(max_idle);
         // The build fails on a machine without system roots.
         build_http_client(http.redirect(redirect::Policy::custom(check_redirect)))
             .or_else(|_| self.unpooled_http())
@@ -231,7 +270,7 @@ impl Connection {
                 .collect();
         }
         let default = match self.data_dir {
-            None => DefaultCluster::load()?,
+            None => self.load_default_cluster()?,
             Some(_) => None,
         };
         match default {
@@ -240,7 +279,7 @@ impl Connection {
             Some(cluster)
                 if Path::new(DEV_DIR).exists() && !cluster.has(&DEFAULT_SERVER.to_owned()) =>
             {
-                let name = &cluster.servers[0];
+                let name = cluster.addresses().remove(0);
                 Err(Failure::refused(
                     format!(
                         "this directory has a development cluster, but the default cluster is {name}"
@@ -410,6 +449,7 @@ mod tests {
             ca: Arc::default(),
             credential: Arc::default(),
             responder: Arc::default(),
+            updated_cluster: Arc::default(),
             user: user.map(str::to_owned),
             password_stdin: false,
             token: token.map(|token| token.to_owned().into()),

@@ -128,7 +128,13 @@ pub fn logout(host: HostArg, mut connection: Connection) -> Result<(), Failure> 
             .iter()
             .any(|it| docker_config::host(it) == docker_config::host(url))
     };
-    let default = default.filter(|it| it.addresses().iter().any(is_named));
+    let default = default.filter(|cluster| {
+        cluster
+            .servers
+            .iter()
+            .chain(&cluster.published)
+            .any(is_named)
+    });
     // That login also serves the cluster's other addresses.
     for server in default.iter().flat_map(|it| &it.servers) {
         if !servers

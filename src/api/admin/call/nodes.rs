@@ -45,7 +45,11 @@ pub(crate) async fn registry_addresses(api: &Api) -> Result<RegistryAddresses, A
     let statuses = node_statuses(api, &Vec::from_iter(nodes.iter().map(|node| node.id))).await?;
     for node in nodes {
         match statuses.get(&node.id) {
-            Some(status) => found.urls.extend(status.registry_urls.iter().cloned()),
+            Some(status) => {
+                let own = found.regions.entry(node.region.to_string()).or_default();
+                own.extend(status.registry_urls.iter().cloned());
+                found.urls.extend(status.registry_urls.iter().cloned());
+            }
             None => found.unreachable.push(node.region.to_string()),
         }
     }

@@ -12,5 +12,12 @@ pub fn routes() -> Vec<Route> {
 }
 
 async fn list(State(api): State<Api>) -> ApiResult<RegistryAddresses> {
-    Ok(Json(registry_addresses(&api).await?))
+    api.metadata.refresh().await;
+    let is_current = api.metadata.check_fresh().is_ok();
+    let cluster = api.metadata.identity().cluster();
+    Ok(Json(RegistryAddresses {
+        cluster_id: cluster.map(|known| known.cluster_id).unwrap_or_default(),
+        is_current,
+        ..registry_addresses(&api).await?
+    }))
 }
