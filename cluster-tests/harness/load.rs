@@ -55,6 +55,7 @@ struct Region {
 }
 
 /// The results of a finished load.
+#[derive(Default)]
 pub struct LoadReport {
     pub pushes: usize,
     pub pulls: usize,
@@ -161,6 +162,15 @@ impl Load {
                 .then_some(())
         })
         .await;
+    }
+
+    /// Returns a report with only the images that have been acknowledged so far.
+    pub fn acknowledged(&self) -> LoadReport {
+        let images = self.inner.acknowledged.lock();
+        LoadReport {
+            images: images.expect("no panic while held").clone(),
+            ..LoadReport::default()
+        }
     }
 
     pub async fn finish(self) -> LoadReport {

@@ -2,6 +2,7 @@
 
 mod drills;
 mod logins;
+mod membership;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
