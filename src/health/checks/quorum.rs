@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use crate::health::inputs::{StatusInputs, about_node};
 use crate::health::types::VolumeKind;
 use crate::health::{rivals, volumes};
-use crate::model::conditions::{Condition, codes};
+use crate::model::conditions::{Condition, RESTORE_QUORUM, codes};
 use crate::model::halt::HALT_REMEDY;
 use crate::model::service::Availability::{Degraded, No, Yes};
 use crate::state::query::NodeInfo;
@@ -87,8 +87,7 @@ impl StatusInputs {
         } else if reachable < needed {
             codes::NO_QUORUM.of_cluster(format!(
                 "no leader: this node can reach {reachable} of {} voters, but a quorum requires \
-                 {needed}; {effect}; bring the other voters back online or, if they are \
-                 permanently lost, see `roadstead recover --help`",
+                 {needed}; {effect}; {RESTORE_QUORUM}",
                 voters.len()
             ))
         } else {
