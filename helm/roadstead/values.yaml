@@ -176,8 +176,8 @@ persistence:
     # -- Storage class. If null, the default class is used.
     storageClass: null
     accessModes: [ReadWriteOnce]
-  # -- Volume for this region's blob replicas and for blobs cached by pulls. If the `copies` policy equals the number of
-  # regions, it must hold the layers of all images.
+  # -- Volume for this region's blob replicas and for blobs cached by pulls. With the default policy, `copies=all`,
+  # it must hold the layers of all images.
   blobs:
     size: 100Gi
     storageClass: null
@@ -227,10 +227,10 @@ metrics:
 
 jobs:
   # -- Secret that holds a robot account's secret (from `roadstead robot create`) under the key `token`. Required for `backup`,
-  # `apply`, `upstreams`, `transfers` and `helm test`. The first three need the permission `*:admin`. `helm test` needs
+  # `apply`, `upstreams`, `drills.schedule`, `transfers` and `helm test`. The first four need the permission `*:admin`. `helm test` needs
   # `roadstead-selftest:pull,push,delete`. Defaults to `cluster.adminTokenSecret`.
   tokenSecret: ""
-  # -- The only region that runs `backup`, `apply`, `upstreams` and `transfers`, so that they can be in a shared values file. If
+  # -- The only region that runs `backup`, `apply`, `upstreams`, `transfers` and scheduled drills, so that they can be in a shared values file. If
   # empty, every release that has these values runs them.
   region: ""
   # -- Cron schedule on which `apply` and `upstreams` are repeated, so that rotated Secrets take effect. `auto` means every 15
@@ -338,6 +338,20 @@ drills:
   enabled: false
   # -- Maximum duration of a drill, in seconds.
   maxSeconds: 600
+  # -- Cron schedule of a CronJob that [drills the regions in turn](../../docs/operate/failover-drills.md#schedule-drills), such as
+  # `0 10 * * 2`. If empty, there is no CronJob. It runs in `jobs.region`, or else in the first voter of `cluster.regions`. Without
+  # either, set it in only one release.
+  schedule: ""
+  # -- Scenario of the scheduled drills: `region-down`, `partition`, `region-drain`, `leader-move` or `stalled-disk`.
+  scenario: region-down
+  # -- Longest time between two runs, such as `7d`, from which an overdue drill is detected. If empty, it is estimated from
+  # `drills.schedule`.
+  interval: ""
+  # -- Registry URLs that the drill job measures: any shared name, and then the URL of every data region. With `cluster.regions`,
+  # a URL with `$(REGION)` stands for all of them. Defaults to `registry.externalUrls`, if that has such a URL.
+  servers: []
+  # -- Additional options for `roadstead drill run`, such as `[--for=180s, --max-write-outage=90s]`.
+  extraArgs: []
 
 log:
   # -- Log level: `error`, `warn`, `info`, `debug` or `trace`.

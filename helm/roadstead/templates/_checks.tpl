@@ -31,6 +31,7 @@
 {{- range $name, $set := .Values.transfers }}{{ if not (has (first $set.command) (list "import" "export")) }}{{ fail (printf "transfers.%s.command must start with import or export" $name) }}{{ end }}{{ end }}
 {{- $cronJobs := ternary (list (printf "%s-backup" (include "roadstead.fullname" .))) list .Values.backup.enabled }}
 {{- if and (or .Values.apply.config .Values.apply.existingConfigMap) (or $c.regions (not (has .Values.jobs.resyncSchedule (list nil "" "auto")))) }}{{ $cronJobs = append $cronJobs (printf "%s-apply" (include "roadstead.fullname" .)) }}{{ end }}
+{{- if .Values.drills.schedule }}{{ $cronJobs = append $cronJobs (printf "%s-drill" (include "roadstead.fullname" .)) }}{{ end }}
 {{- range $name, $_ := .Values.transfers }}
 {{- $cronJob := printf "%s-%s" (include "roadstead.fullname" $) $name | trunc 52 | trimSuffix "-" }}
 {{- if has $cronJob $cronJobs }}{{ fail (printf "transfers.%s would share the name %s with another CronJob. Rename the transfer" $name $cronJob) }}{{ end }}

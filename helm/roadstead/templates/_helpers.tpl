@@ -8,6 +8,7 @@ after the first release needs its default here too, unless a missing value alrea
 {{- $_ := merge .Values (dict
   "replicas" 1
   "apply" (dict "key" "config.yaml")
+  "drills" (dict "scenario" "region-down")
   "extraCAs" (dict)
   "jobs" (dict "serviceAccount" (dict))
   "podDisruptionBudget" (dict)
@@ -21,6 +22,7 @@ after the first release needs its default here too, unless a missing value alrea
 {{- $_ := set .Values.backup "enabled" false }}
 {{- range $key, $none := dict "apply" (dict "key" "config.yaml") "upstreams" dict "transfers" dict }}{{ $_ := set $.Values $key $none }}{{ end }}
 {{- end }}
+{{- if .Values.drills.schedule }}{{ include "roadstead.prepareDrills" . }}{{ end }}
 {{- range $key, $value := omit .Values "global" "cluster" "apply" "upstreams" "transfers" }}
 {{- $json := toJson (dict $key $value) }}
 {{- /* Kubernetes replaces the placeholder itself in an environment that defines REGION. */}}

@@ -2,8 +2,9 @@
 
 use crate::api::endpoints::parameters::parameter;
 use crate::api::types::{
-    DrillPlan, DrillQuery, DrillReport, DrillRequest, DrillStarted, Drills, EndMaintenanceQuery,
-    GoOn, Maintenance, MaintenanceRequest, ScenariosQuery, TurnQuery, WithEffects,
+    DrillPlan, DrillQuery, DrillReport, DrillRequest, DrillSchedule, DrillScheduleRequest,
+    DrillStarted, Drills, EndMaintenanceQuery, GoOn, Maintenance, MaintenanceRequest,
+    ScenariosQuery, TurnQuery, WithEffects,
 };
 use crate::model::endpoint::{Access, Parameter, endpoints};
 
@@ -56,6 +57,25 @@ endpoints! {
         body: DrillReport,
         response: Drills,
         errors: [404],
+    }
+    RecordUnfinishedDrill: POST "/api/v1/drills/attempts" {
+        summary: "Save the report of a drill that was refused or aborted",
+        access: Access::GlobalAdmin("drill-record"),
+        body: DrillReport,
+        response: DrillReport,
+        errors: [404, 409],
+    }
+    SetDrillSchedule: PUT "/api/v1/drill-schedule" {
+        summary: "Record a run of scheduled drills and their interval, so that an overdue drill is reported",
+        access: Access::GlobalAdmin("drill-schedule"),
+        body: DrillScheduleRequest,
+        response: Option<DrillSchedule>,
+        errors: [409],
+    }
+    RemoveDrillSchedule: DELETE "/api/v1/drill-schedule" {
+        summary: "Stop expecting scheduled drills, and return the removed schedule",
+        access: Access::GlobalAdmin("drill-unschedule"),
+        response: Option<DrillSchedule>,
     }
 
     GetMaintenance: GET "/api/v1/maintenance" {

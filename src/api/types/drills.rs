@@ -3,15 +3,19 @@
 //! Maintenance takes one region out of service. A drill does the same, or simulates a faulty link or
 //! disk, to measure how the cluster handles the failure.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::api::types::drill_images::ImageChecks;
 use crate::health::STALLED_DISK_DRILL;
 use crate::model::drill_checks::CheckResult;
 use crate::model::proto::state::v1 as pb;
 
 /// The lowest rate, in bytes per second, at which guarantee P1 promises that a push succeeds.
 const MIN_LINK_RATE: u64 = 64 << 10;
+const MAX_INTERVAL_DAYS: u64 = 400;
 
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema, clap::ValueEnum,
@@ -295,6 +299,72 @@ pub(crate) struct DrillReport {
     /// The release of the client. Absent up to 0.6.0, whose check of a shared name passes even if it tested nothing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_version: Option<String>,
+    /// The reads of real images. Absent if the drill did not get to them, and up to 0.8.0.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub images: Option<ImageChecks>,
+    /// Present if the drill has no result. `passed` is then false, and `problems` has the reason.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unfinished: Option<Unfinished>,
+    #[serde(flatten)]
+    pub context: DrillContext,
+}
+
+/// Why a drill has no result.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+#[schemars(rename = "DrillUnfinished")]
+pub(crate) enum Unfinished {
+    // The drill did not start.
+    Refused,
+    // The drill started, but was stopped or lost its client.
+    Aborted,
+}
+
+// The circumstances of a drill. Reports up to 0.8.0 have none of these fields.
+#[derive(Clone, Debug, Default, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct DrillContext {
+    /// The first address by which the client knew the cluster.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub cluster_id: Option<String>,
+    /// The account that ran the drill.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub account: Option<String>,
+    /// The checks that decided whether the drill could start.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub preconditions: Vec<DrillCheck>,
+}
+
+/// Returns a random ID. Its prefix distinguishes a drill from maintenance.
+pub(crate) fn new_drill_id() -> String {
+    format!("d-{}", hex::encode(rand::random::<[u8; 4]>()))
+}
+
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct DrillScheduleRequest {
+    /// The time between two scheduled drills. Maximum: 400 days.
+    pub interval_seconds: u64,
+}
+
+impl DrillScheduleRequest {
+    pub fn validate(&self) -> Result<(), String> {
+        if (1..=MAX_INTERVAL_DAYS * 24 * 3600).contains(&self.interval_seconds) {
+            return Ok(());
+        }
+        Err(format!(
+            "the interval must be between 1 second and {MAX_INTERVAL_DAYS} days"
+        ))
+    }
+}
+
+/// The schedule on which a job outside the cluster drills the data regions in turn.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct DrillSchedule {
+    pub interval_seconds: u64,
+    /// When the drill of each region becomes overdue, in milliseconds since the Unix epoch.
+    pub overdue_at_ms: BTreeMap<String, u64>,
 }
 
 // An entry in a drill's timeline. `what` describes the event.
@@ -321,8 +391,11 @@ pub struct DrillRegion {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Drills {
     pub running: Option<Maintenance>,
-    /// Reports of past drills, newest first.
+    /// Reports of past drills, newest first. Without `*:admin`, they omit the details that may name repositories.
     pub reports: Vec<DrillReport>,
+    /// Absent if drills are not scheduled.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub schedule: Option<DrillSchedule>,
 }
 
 /// A check that a drill could not make. It does not fail the drill.
@@ -334,6 +407,55 @@ pub(crate) struct UntestedCheck {
 }
 
 impl DrillReport {
+    /// Returns the report of a drill that has measured nothing.
+    pub fn without_result(
+        id: &str,
+        plan: &DrillPlan,
+        began_ms: u64,
+        unfinished: Unfinished,
+    ) -> DrillReport {
+        DrillReport {
+            id: id.to_owned(),
+            scenario: plan.scenario,
+            region: plan.region.clone(),
+            peer_region: plan.peer_region.clone(),
+            bytes_per_second: plan.bytes_per_second,
+            began_ms,
+            seconds: plan.seconds,
+            passed: false,
+            problems: Vec::new(),
+            checks: Vec::new(),
+            write_outage_ms: 0,
+            write_outage_limit_ms: 0,
+            timeline: Vec::new(),
+            regions: Vec::new(),
+            results: Vec::new(),
+            not_tested: Vec::new(),
+            unmeasured_regions: Vec::new(),
+            client_version: None,
+            images: None,
+            unfinished: Some(unfinished),
+            context: DrillContext {
+                preconditions: plan.checks.clone(),
+                ..DrillContext::default()
+            },
+        }
+    }
+
+    /// Removes the parts that may name repositories, prefixes or Kubernetes clusters.
+    pub fn redact(&mut self) {
+        for check in &mut self.context.preconditions {
+            check.detail.clear();
+        }
+        if let Some(images) = &mut self.images {
+            images.omitted_failures += images.failures.len() as u64;
+            images.failures.clear();
+        }
+        if self.unfinished.is_some() {
+            self.problems = vec!["viewing the reason requires `*:admin`".to_owned()];
+        }
+    }
+
     /// Returns the number of checks that were not tested. The unmeasured regions count as one.
     pub fn untested_count(&self) -> usize {
         self.not_tested.len() + usize::from(!self.unmeasured_regions.is_empty())

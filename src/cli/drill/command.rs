@@ -7,13 +7,13 @@ use std::collections::BTreeMap;
 
 use clap::ValueEnum;
 
-use crate::api::endpoints::{AbortDrill, ListDrills};
-use crate::api::types::{DrillReport, Drills, Scenario, ScenariosQuery};
+use crate::api::endpoints::{AbortDrill, ListDrills, RemoveDrillSchedule};
+use crate::api::types::{DrillReport, DrillSchedule, Drills, Scenario, ScenariosQuery};
 use crate::cli::connection::Connection;
-use crate::cli::drill::execute::RunArgs;
+use crate::cli::drill::export::{ReportFormat, render};
 use crate::cli::drill::plan::{ScenarioArgs, check_preflight, plan};
-use crate::cli::drill::report::ReportFormat;
-use crate::cli::drill::{execute, preconditions, report};
+use crate::cli::drill::run::{RunCommand, run as run_drill};
+use crate::cli::drill::{preconditions, report};
 use crate::cli::output::Format;
 use crate::cli::{maintenance, output, test_policy};
 use crate::client::{Client, Failure};
@@ -34,8 +34,9 @@ pub enum Command {
         --server https://r1.example.com,https://r2.example.com,https://r3.example.com\n  \
         roadstead drill run broken-link --region r1 --peer-region r3 --confirm r1\n  \
         roadstead drill run slow-link --region r1 --peer-region r3 --rate 5MB --confirm r1\n  \
-        roadstead drill run stalled-disk --region r2 --confirm r2")]
-    Run(RunArgs),
+        roadstead drill run stalled-disk --region r2 --confirm r2\n  \
+        roadstead drill run region-down --rotate --every 7d --as junit > drill.xml")]
+    Run(RunCommand),
     /// Stop the running drill immediately
     Abort,
     /// Show a drill report
@@ -55,15 +56,18 @@ pub enum Command {
     },
     /// List recent drills
     History,
+    /// Stop reporting overdue drills, after you have removed the job that ran them
+    Unschedule,
 }
 
 pub async fn run(command: Command, connection: Connection, format: Format) -> Result<(), Failure> {
     match command {
         Command::List => list_scenarios(format),
-        Command::Run(run) => execute::run(&run, connection, format).await,
-        Command::Plan(scenario) => {
+        Command::Run(run) => run_drill(run, connection, format).await,
+        Command::Plan(mut scenario) => {
             let uses_socket = connection.data_dir.is_some();
             let client = connection.open()?;
+            scenario.resolve_rotation(&client).await?;
             let (plan, client) = if uses_socket {
                 output::eprint("note: `--data-dir` leaves the registry addresses unchecked\n");
                 let plan = plan(&client, &scenario.request(), scenario.force).await?;
@@ -84,6 +88,16 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
         Command::History => {
             let drills = drills(&connection.open()?).await?;
             format.show(&drills, render_history)
+        }
+        Command::Unschedule => {
+            let removed = connection.open()?.send(RemoveDrillSchedule {}).await?;
+            format.show(&removed, |removed| match removed {
+                Some(_) => {
+                    "removed the drill schedule; the next drill with `--every` restores it\n"
+                        .to_owned()
+                }
+                None => "drills are not scheduled\n".to_owned(),
+            })
         }
     }
 }
@@ -145,26 +159,52 @@ fn show_report(
     report_format: ReportFormat,
     format: Format,
 ) -> Result<(), Failure> {
+    // Its client may have crashed, and an earlier report must not pass for its result.
+    if let Some(running) = &drills.running
+        && running.id.starts_with("d-")
+        && id.is_none_or(|id| id == running.id)
+    {
+        return Err(Failure::refused(
+            format!(
+                "drill {} has not finished, so it has no report yet",
+                running.id
+            ),
+            "wait for it, end it with `roadstead drill abort`, or pass an ID from `roadstead drill history`",
+        ));
+    }
     let mut reports = drills.reports.iter();
     let report = reports.find(|report| id.is_none_or(|id| report.id == id));
     let Some(report) = report else {
         let next_step = "list the available reports with `roadstead drill history`";
         return Err(Failure::refused("drill report not found", next_step));
     };
-    format.show(report, |report| report::render(report, report_format))
+    format.show(report, |report| render(report, report_format))
+}
+
+fn render_schedule(schedule: &DrillSchedule) -> String {
+    let interval = output::approximate_duration(schedule.interval_seconds);
+    let mut text = format!("a drill is scheduled every {interval}\n");
+    for (region, at_ms) in &schedule.overdue_at_ms {
+        text += &format!("  {region} needs one by {} UTC\n", output::time(*at_ms));
+    }
+    text
 }
 
 fn render_history(drills: &Drills) -> String {
-    let running = maintenance::render(drills.running.as_ref());
+    let mut running = maintenance::render(drills.running.as_ref());
+    running.extend(drills.schedule.as_ref().map(render_schedule));
     if drills.reports.is_empty() {
         return format!("no drill reports yet; {running}");
     }
     let result = |report: &DrillReport| match (report.passed, report.untested_count()) {
-        (false, _) => "FAILED".to_owned(),
+        (false, _) => report::failure_label(report).to_owned(),
         (true, 0) => "passed".to_owned(),
         (true, count) => format!("passed, {count} not tested"),
     };
-    let outage = |report: &DrillReport| report::format_seconds(report.write_outage_ms);
+    let outage = |report: &DrillReport| match report.unfinished {
+        None => report::format_seconds(report.write_outage_ms),
+        Some(_) => "-".to_owned(),
+    };
     let table = output::Columns::of(&drills.reports)
         .column("ID", |report| &report.id)
         .column("STARTED", |report| output::time(report.began_ms))

@@ -5,7 +5,8 @@
 use std::time::Duration;
 
 use crate::api::endpoints::PlanDrill;
-use crate::api::types::{DrillPlan, DrillQuery, DrillRequest, Scenario};
+use crate::api::types::{DrillPlan, DrillQuery, DrillRequest, DrillScheduleRequest, Scenario};
+use crate::cli::drill::schedule;
 use crate::cli::output;
 use crate::client::{Client, Failure};
 use crate::model::topology::RegionName;
@@ -18,6 +19,13 @@ pub struct ScenarioArgs {
     /// Target this region [default: the leader's region]
     #[arg(long)]
     region: Option<RegionName>,
+    /// Target the data region whose last completed drill is oldest
+    #[arg(long, conflicts_with_all = ["region", "peer_region"])]
+    rotate: bool,
+    /// Run as a scheduled drill that a timer starts this often, for example 7d: require a healthy cluster without a
+    /// rollout, skip `--confirm`, and have the cluster report overdue drills
+    #[arg(long = "every", requires = "rotate", conflicts_with_all = ["region", "peer_region"], value_parser = parse_interval, value_name = "TIME")]
+    pub interval_seconds: Option<u64>,
     /// Target the link between `--region` and this region (required for broken-link and slow-link)
     #[arg(long, value_name = "REGION")]
     peer_region: Option<RegionName>,
@@ -36,7 +44,25 @@ pub struct ScenarioArgs {
     pub force: bool,
 }
 
+fn parse_interval(text: &str) -> Result<u64, String> {
+    let interval_seconds = output::duration(text)?.as_secs();
+    DrillScheduleRequest { interval_seconds }.validate()?;
+    Ok(interval_seconds)
+}
+
 impl ScenarioArgs {
+    /// With `--rotate`, selects the target region and returns it.
+    pub async fn resolve_rotation(
+        &mut self,
+        client: &Client,
+    ) -> Result<Option<RegionName>, Failure> {
+        if !self.rotate {
+            return Ok(None);
+        }
+        self.region = Some(schedule::next_region(client).await?);
+        Ok(self.region.clone())
+    }
+
     pub fn request(&self) -> DrillRequest {
         DrillRequest {
             scenario: self.scenario,

@@ -6,6 +6,7 @@ use crate::api::types::{DrillCheck, DrillPlan, DrillRequest};
 use crate::cli::drill::image_probe::Operation;
 use crate::cli::drill::plan::{ScenarioArgs, plan};
 use crate::cli::drill::probe::is_expected;
+use crate::cli::drill::schedule;
 use crate::cli::drill::servers::{Addresses, Server};
 use crate::client::{Client, Failure};
 
@@ -36,7 +37,12 @@ pub async fn check(scope: &ScenarioArgs, client: &Client) -> Result<Planned, Fai
         ..scope.request()
     };
     let mut plan = plan(&control, &request, scope.force).await?;
-    let status = control.send(GetStatus {}).await?.status;
+    let report = control.send(GetStatus {}).await?;
+    let status = report.status;
+    if scope.interval_seconds.is_some() {
+        plan.checks
+            .extend(schedule::checks(&status, &report.rollouts));
+    }
     let (mut targets, mut missing) = (Vec::new(), Vec::new());
     for name in [&plan.region].into_iter().chain(&plan.peer_region) {
         let mut regions = status.regions.iter();

@@ -1,6 +1,7 @@
 //! Tests the Helm chart without a Kubernetes cluster: rendered manifests and node configurations
 //! are valid, and invalid values are rejected with advice.
 
+mod drills;
 mod nodes;
 mod unsafe_values;
 

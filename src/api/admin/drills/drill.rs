@@ -17,10 +17,14 @@ use crate::api::admin::call::{Api, ApiError, ApiResult, Body, Caller, QueryParam
 use crate::api::admin::drills::fault::set_fault;
 use crate::api::admin::drills::plan::make_plan;
 use crate::api::admin::drills::running::{HINT, describe, end, running};
-use crate::api::endpoints::{AbortDrill, FinishDrill, ListDrills, PutDrillOutage, StartDrill};
+use crate::api::admin::drills::{attempts, schedule};
+use crate::api::endpoints::{
+    AbortDrill, FinishDrill, ListDrills, PutDrillOutage, RecordUnfinishedDrill,
+    RemoveDrillSchedule, SetDrillSchedule, StartDrill,
+};
 use crate::api::types::{
     DrillQuery, DrillReport, DrillRequest, DrillStarted, Drills, GoOn, Maintenance, Scenario,
-    ScenarioSelection, ScenariosQuery,
+    ScenarioSelection, ScenariosQuery, new_drill_id,
 };
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
@@ -33,6 +37,9 @@ pub fn routes() -> Vec<Route> {
         route::<PutDrillOutage, _>(set_outage),
         route::<AbortDrill, _>(abort),
         route::<FinishDrill, _>(report),
+        route::<RecordUnfinishedDrill, _>(attempts::record),
+        route::<SetDrillSchedule, _>(schedule::set),
+        route::<RemoveDrillSchedule, _>(schedule::remove),
     ]
 }
 
@@ -43,10 +50,16 @@ const RECOVERY_TIME: Duration = Duration::from_secs(600);
 
 async fn list(
     State(api): State<Api>,
-    _caller: Caller,
+    caller: Caller,
     query: QueryParams<ScenariosQuery>,
 ) -> ApiResult<Drills> {
-    Ok(Json(drills(&api, query)?))
+    // The latest report may have just been stored through another region.
+    api.metadata.refresh().await;
+    let mut drills = drills(&api, query)?;
+    if !caller.is_global_admin() {
+        drills.reports.iter_mut().for_each(DrillReport::redact);
+    }
+    Ok(Json(drills))
 }
 
 fn drills(api: &Api, query: QueryParams<ScenariosQuery>) -> io::Result<Drills> {
@@ -58,9 +71,17 @@ fn drills(api: &Api, query: QueryParams<ScenariosQuery>) -> io::Result<Drills> {
         .iter()
         .filter_map(|stored| serde_json::from_slice::<DrillReport>(stored).ok())
         .filter(|report| includes_partial || !report.scenario.is_partial());
+    let mut reports = Vec::from_iter(reports);
+    for report in &mut reports {
+        if report.unfinished.is_some() && report.problems.is_empty() {
+            let problem = "the command that ran the drill stopped without reporting a result";
+            report.problems.push(problem.to_owned());
+        }
+    }
     Ok(Drills {
         running: running(api)?,
-        reports: reports.collect(),
+        reports,
+        schedule: schedule::current(api)?,
     })
 }
 
@@ -84,7 +105,7 @@ async fn start(
         let next_step = "start the drill through another region";
         return Err(ApiError::conflict(message, next_step));
     }
-    let id = format!("d-{}", hex::encode(rand::random::<[u8; 4]>()));
+    let id = new_drill_id();
     let duration = Duration::from_secs(request.seconds) + RECOVERY_TIME;
     let start = Command::StartMaintenance(pb::StartMaintenance {
         region: plan.region.clone(),
@@ -99,6 +120,11 @@ async fn start(
     caller
         .commit("drill-start", &plan.region, detail, start)
         .await?;
+    if let Err(error) = attempts::record_start(&api, &caller, &id, &plan).await {
+        // If this request fails too, the drill expires.
+        let _ = finish(&api, &caller, &id, None, "drill-abort").await;
+        return Err(error);
+    }
     Ok(Json(DrillStarted { id, plan }))
 }
 
@@ -172,6 +198,8 @@ async fn abort(
     Path(id): Path<String>,
 ) -> ApiResult<Drills> {
     finish(&api, &caller, &id, None, "drill-abort").await?;
+    // The drill is already recorded as aborted, so a failure loses only the caller's name.
+    let _ = attempts::record_abort(&api, &caller, &id).await;
     Ok(Json(drills(&api, query)?))
 }
 
@@ -180,8 +208,10 @@ async fn report(
     caller: Caller,
     query: QueryParams<ScenariosQuery>,
     Path(id): Path<String>,
-    Body(report): Body<DrillReport>,
+    Body(mut report): Body<DrillReport>,
 ) -> ApiResult<Drills> {
+    report.unfinished = None;
+    attempts::attribute(&api, &caller, &mut report)?;
     finish(&api, &caller, &id, Some(&report), "drill-report").await?;
     Ok(Json(drills(&api, query)?))
 }

@@ -1,4 +1,4 @@
-//! Tracks the region that is out of service for maintenance or a drill, and stores drill reports.
+//! Tracks the region that is out of service for maintenance or a drill.
 //!
 //! Invariants:
 //! - Maintenance cannot start while another region is in maintenance or draining, or if the voters
@@ -11,13 +11,11 @@
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision};
+use crate::state::machine::members::drills::MAX_REPORT_BYTES;
 use crate::state::machine::members::node_info::NodeInfo;
 use crate::state::machine::refusal;
 use crate::state::machine::version;
 
-/// The number of drill reports to retain.
-pub(crate) const MAX_DRILL_REPORTS: usize = 100;
-const MAX_REPORT_BYTES: usize = 64 << 10;
 const MAX_DURATION_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// Returns a node that prevents the maintenance of `region`.
@@ -84,14 +82,7 @@ impl Apply<'_> {
         cluster.drill_passed_at_ms = cluster.drill_passed_at_ms.max(end.passed_at_ms);
         self.tx.put(keys::CLUSTER, &cluster);
         if !end.report.is_empty() {
-            let reports = self.tx.scan(keys::DRILLS)?;
-            let excess = (reports.len() + 1).saturating_sub(MAX_DRILL_REPORTS);
-            for (key, _) in reports.into_iter().take(excess) {
-                self.tx.delete(key);
-            }
-            let report = end.report.clone();
-            self.tx
-                .put(keys::drill(self.index), &pb::DrillRecord { report });
+            self.store_drill_result(&end.id, end.report.clone())?;
         }
         Ok(DONE)
     }

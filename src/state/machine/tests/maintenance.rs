@@ -94,7 +94,7 @@ fn gone_learner_does_not_prevent_maintenance_from_version_14() {
 
 #[test]
 fn keeps_latest_drill_reports() {
-    const LIMIT: usize = crate::state::machine::members::maintenance::MAX_DRILL_REPORTS;
+    const LIMIT: usize = crate::state::machine::members::drills::MAX_DRILL_REPORTS;
     let mut replica = Replica::new();
     for n in 0..LIMIT + 2 {
         replica.propose(1, end("d", &n.to_string()));

@@ -1,11 +1,8 @@
-//! Reads the current maintenance, drill reports and the progress reports of imports and exports.
+//! Reads the current maintenance, and the progress reports of imports and exports.
 //!
-//! *Maintenance* is a limited period for which one region is out of service. A *drill* is a
-//! rehearsed outage of one region.
+//! *Maintenance* is a limited period for which one region is out of service.
 
 use std::io;
-
-use bytes::Bytes;
 
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys;
@@ -39,16 +36,6 @@ impl View {
         Ok(aside.map(|window| window.region))
     }
 
-    /// Returns the drill reports, newest first.
-    pub fn drills(&self) -> io::Result<Vec<Bytes>> {
-        let stored = self.all(keys::DRILLS)?;
-        let reports = stored.iter().rev().map(|(_, value)| {
-            let record = value.decode()?;
-            Ok(record.report)
-        });
-        reports.collect()
-    }
-
     /// Returns the name and latest progress report of each import and export.
     pub fn transfers(&self) -> io::Result<Vec<(String, pb::TransferRecord)>> {
         let stored = self.all(keys::TRANSFERS)?;
@@ -57,10 +44,5 @@ impl View {
             Ok((name, value.decode()?))
         });
         transfers.collect()
-    }
-
-    /// Returns when a drill last passed, in milliseconds since the Unix epoch, or 0 if none has.
-    pub(crate) fn drill_passed_at_ms(&self) -> io::Result<u64> {
-        Ok(self.cluster_record()?.drill_passed_at_ms)
     }
 }

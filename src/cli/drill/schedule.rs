@@ -1,0 +1,116 @@
+//! Unattended drills: the choice of the next region, and the stricter preconditions.
+
+use std::collections::BTreeSet;
+
+use crate::api::endpoints::{GetStatus, ListDrills};
+use crate::api::types::{DrillCheck, DrillReport, Region, ScenariosQuery, Status};
+use crate::client::{Client, Failure};
+use crate::model::rollout::{Phase, Rollout};
+use crate::model::topology::RegionName;
+
+/// Returns the data region whose last completed drill is oldest.
+pub async fn next_region(client: &Client) -> Result<RegionName, Failure> {
+    let regions = client.send(GetStatus {}).await?.status.regions;
+    let query = ScenariosQuery::ALL;
+    let reports = client.send(ListDrills { query }).await?.reports;
+    let next = longest_waiting(&regions, &reports).and_then(|name| name.parse().ok());
+    next.ok_or_else(|| {
+        let next_step = "check the regions with `roadstead status`";
+        Failure::refused("the cluster has no data region to drill", next_step)
+    })
+}
+
+/// Uses the order of `reports`, newest first, because their times come from the clients' clocks.
+/// Regions without a drill come first, by name.
+fn longest_waiting<'a>(regions: &'a [Region], reports: &[DrillReport]) -> Option<&'a str> {
+    let age = |name: &str| {
+        let mut completed = reports.iter().filter(|report| report.unfinished.is_none());
+        let position = completed.position(|report| report.region == name);
+        position.unwrap_or(usize::MAX)
+    };
+    let candidates = regions
+        .iter()
+        .filter(|region| region.role.serves_registry());
+    let names = candidates.map(|region| region.name.as_str());
+    names.min_by_key(|name| (std::cmp::Reverse(age(name)), *name))
+}
+
+/// Returns the checks that replace an operator's judgment. The cluster itself refuses every drill
+/// beside another drill, maintenance or a region's turn in a rollout.
+pub fn checks(status: &Status, rollouts: &[Rollout]) -> [DrillCheck; 2] {
+    let unfinished = rollouts
+        .iter()
+        .filter(|rollout| rollout.phase != Phase::Accepted);
+    let mut changes = BTreeSet::from_iter(
+        unfinished.map(|rollout| format!("{} has not accepted its last rollout", rollout.region)),
+    );
+    let mut releases = BTreeSet::from_iter(status.regions.iter().map(|region| &region.version));
+    releases.retain(|release| !release.is_empty());
+    if releases.len() > 1 {
+        changes.insert("the regions run different releases".to_owned());
+    }
+    [
+        DrillCheck {
+            what: "the cluster is healthy".to_owned(),
+            ok: status.healthy,
+            detail: status.reasons.join("; "),
+        },
+        DrillCheck {
+            what: "no rollout or upgrade is in progress".to_owned(),
+            ok: changes.is_empty(),
+            detail: Vec::from_iter(changes).join("; "),
+        },
+    ]
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+    use crate::health::tests::three_regions;
+    use crate::model::topology::Role;
+
+    fn report(region: &str, unfinished: Option<&str>) -> DrillReport {
+        let report = json!({
+            "id": "d-1", "scenario": "region-down", "region": region, "began_ms": 0, "seconds": 1,
+            "passed": false, "problems": [], "write_outage_ms": 0, "write_outage_limit_ms": 0,
+            "timeline": [], "regions": [], "unfinished": unfinished,
+        });
+        serde_json::from_value(report).unwrap()
+    }
+
+    #[test]
+    fn the_data_region_with_the_oldest_completed_drill_is_next() {
+        let mut regions = three_regions(&[1, 2, 3]).evaluate().regions;
+        let mut reports = Vec::new();
+        for expected in ["r1", "r2", "r3", "r1"] {
+            for unfinished in [Some("refused"), Some("aborted"), None] {
+                assert_eq!(longest_waiting(&regions, &reports), Some(expected));
+                reports.insert(0, report(expected, unfinished));
+            }
+        }
+        regions[1].role = Role::Witness;
+        assert_eq!(longest_waiting(&regions, &reports), Some("r3"));
+    }
+
+    #[test]
+    fn a_scheduled_drill_needs_a_healthy_cluster_without_a_rollout() {
+        let results =
+            |status: &Status, rollouts: &[Rollout]| checks(status, rollouts).map(|check| check.ok);
+        let mut status = three_regions(&[1, 2, 3]).evaluate();
+        for phase in [Phase::Accepted, Phase::Verifying, Phase::Failed] {
+            let rollout = Rollout {
+                phase,
+                ..Rollout::default()
+            };
+            let expected = [true, phase == Phase::Accepted];
+            assert_eq!(results(&status, &[rollout]), expected);
+        }
+        status.regions[0].version = "0.1.0".to_owned();
+        status.regions[1].version = "0.2.0".to_owned();
+        assert_eq!(results(&status, &[]), [true, false]);
+        let degraded = three_regions(&[1, 2]).evaluate();
+        assert!(!results(&degraded, &[])[0]);
+    }
+}
