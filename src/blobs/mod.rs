@@ -27,6 +27,7 @@ pub mod fuzzing;
 mod incoming;
 pub(crate) mod migration;
 mod object_storage;
+mod peek;
 mod prefix_owner;
 #[cfg(test)]
 mod stall_tests;

@@ -5,6 +5,11 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+/// The request header that marks a drill's read of a real image.
+pub(crate) const DRILL_HEADER: &str = "roadstead-drill";
+/// The bytes that such a read returns of a blob.
+pub(crate) const DRILL_READ_BYTES: u64 = 512;
+
 /// What a check observes.
 #[derive(
     Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, JsonSchema,
@@ -26,6 +31,7 @@ pub(crate) enum Kind {
     PushHealth,
     PushDelay,
     Recovery,
+    Images,
     // Also stands for the kinds of later releases.
     #[serde(other)]
     Drill,
@@ -33,11 +39,12 @@ pub(crate) enum Kind {
 
 /// The sentence of each kind, in which `{}` stands for the subject. A kind's first sentence is the
 /// current one. Stored reports can have the others.
-const SENTENCES: [(Kind, &str); 17] = [
+const SENTENCES: [(Kind, &str); 18] = [
     (Kind::Pushes, "{} serves pushes"),
     (Kind::Pulls, "{} serves pulls"),
     (Kind::CurrentPulls, "{} serves current pulls"),
     (Kind::NewPulls, "{} serves pulls of new images"),
+    (Kind::Images, "{} serves real images"),
     (Kind::PushFailover, "{} fails over pushes"),
     (Kind::PushFailover, "{} fails over"),
     (Kind::PullFailover, "{} fails over pulls"),

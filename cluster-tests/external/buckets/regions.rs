@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use crate::harness::client::{Image, random_bytes};
 use crate::harness::cluster::Cluster;
-use crate::harness::commands::{output_text, roadstead};
+use crate::harness::commands::{expect_success, output_text, roadstead, run_async, run_line};
 use crate::harness::flaky::Flaky;
 use crate::harness::load::Load;
 use crate::harness::object_stores::TestObjectStore;
@@ -346,4 +346,27 @@ async fn replacement_node_adopts_bucket() {
     })
     .await;
     wait_until_in_bucket(&cluster, new).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn a_drill_reads_real_images_from_buckets() {
+    let objects = TestObjectStore::s3().await;
+    let mut redirecting = objects.settings("r2");
+    redirecting.push(("ROADSTEAD_BLOBS__REDIRECT".to_owned(), "true".to_owned()));
+    let settings = [Vec::new(), redirecting, objects.settings("r3")];
+    let cluster = Cluster::start_each(&settings, &[]).await;
+    cluster.wait_healthy(TIMEOUT).await;
+    let image = Image::new("running", vec![random_bytes(7, 3 << 20)]);
+    let pushed = cluster.client(1).push("team/app", "v1", &image).await;
+    assert_eq!(pushed.unwrap(), 201);
+    let list = cluster.dir().join("images");
+    std::fs::write(&list, "team/app:v1").unwrap();
+    let line = format!("in-use report prod -f {}", list.display());
+    run_line(&cluster, &line, true);
+    cluster.wait_healthy(TIMEOUT).await;
+    let servers = cluster.servers();
+    let line = format!("drill run leader-move --for 12s -o json --server {servers}");
+    let report = expect_success(&run_async(&Vec::from_iter(line.split(' '))).await);
+    assert_eq!(report["images"]["pulled"], 1, "{report}");
 }

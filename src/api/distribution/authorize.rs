@@ -9,7 +9,7 @@ use crate::api::distribution::context::RequestContext;
 use crate::api::distribution::error::Failure;
 use crate::api::distribution::resolve::Resolved;
 use crate::api::distribution::route::Route;
-use crate::model::access::{Action, Principal, Rights, Who};
+use crate::model::access::{Action, Pattern, Principal, Rights, Who};
 use crate::model::oci::{Reference, RepositoryName};
 use crate::registry::{Error, Reading, Repository, Requested};
 
@@ -26,10 +26,15 @@ pub async fn authorize(
 ) -> Result<Repository, Failure> {
     let registry = context.registry;
     let principal = &context.caller.principal;
+    if context.client.is_drill {
+        check_may_drill(context, name)?;
+    }
     let open =
         |name: &RepositoryName| registry.authorize_client(principal, action, name, &context.client);
     let chosen;
     let name = if let Some(other) = &resolved.other_reading
+        // The choice can involve the upstream.
+        && !context.client.is_drill
         && let Some(requested) = requested_content(&resolved.route)
     {
         let readings = [name, other].map(|name| Reading {
@@ -55,6 +60,20 @@ pub async fn authorize(
         return Err(auth::unavailable(stale_login));
     }
     Ok(repository)
+}
+
+/// Fails unless the caller may run drills, whose reads leave no pull record. Serving another caller's
+/// read as an ordinary pull would let a drill with the wrong login repair what it should detect.
+fn check_may_drill(context: &RequestContext<'_>, name: &RepositoryName) -> Result<(), Failure> {
+    let metadata = context.registry.metadata();
+    let view = metadata.view();
+    let administered = view.administers(&context.caller.principal, metadata.wall_ms());
+    if administered.map_err(Error::from)?.contains(&Pattern::All) {
+        return Ok(());
+    }
+    let required = RequiredAccess::Repository(name, Action::Pull);
+    let message = "the Roadstead-Drill header requires `*:admin`; remove the header";
+    Err(context.caller.deny(context.login, &required, message))
 }
 
 /// Returns the source of a mount into `target`, or `None` if the caller may not pull from it.

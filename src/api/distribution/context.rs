@@ -60,6 +60,9 @@ fn describe(
         address,
         is_head,
         is_probe: is_head && request.headers.contains_key(headers::PROBE),
+        is_drill: request.method == Method::GET
+            && matches!(route, Route::GetManifest(..) | Route::GetBlob(..))
+            && request.headers.contains_key(headers::DRILL),
         is_transfer: user_agent.is_some_and(|agent| agent.starts_with("roadstead")),
         is_node_login: auth::is_node_login(request),
         is_complete_only: request.headers.contains_key(headers::COMPLETE_ONLY),
@@ -96,6 +99,15 @@ mod tests {
         let probe = |method| described(method, MANIFEST, Who::Anonymous, (headers::PROBE, "1"));
         assert!(probe(Method::HEAD).is_probe);
         assert_eq!(probe(Method::GET), ClientRequest::default());
+    }
+
+    #[test]
+    fn only_the_get_of_a_manifest_or_blob_can_be_a_drill_read() {
+        let is_drill =
+            |method, path| described(method, path, Who::Everyone, (headers::DRILL, "1")).is_drill;
+        assert!(is_drill(Method::GET, MANIFEST));
+        assert!(!is_drill(Method::PUT, MANIFEST));
+        assert!(!is_drill(Method::GET, "/v2/app/tags/list"));
     }
 
     #[test]

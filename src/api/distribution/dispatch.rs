@@ -85,7 +85,10 @@ pub async fn dispatch(
     let is_network_only = repository.is_admitted_by_network();
     let cache_control = cache_lifetime(&context, route, &repository).map_err(Error::from)?;
     check_available(&context, route, &repository)?;
-    if request.method == Method::GET {
+    if context.client.is_drill {
+        // The drill reports its failures. They must not fail the node's health checks during the fault.
+        log_entry.outcome = None;
+    } else if request.method == Method::GET {
         push_pacing::record_pull();
     }
     let mut response = call_handler(&context, route, repository, body).await?;

@@ -21,10 +21,12 @@ use crate::api::distribution::query::{Page, Query, next_referrers_link};
 use crate::api::distribution::range::parse_ranges;
 use crate::api::distribution::{headers, multipart};
 use crate::flow::transfer_budget::TRANSFERS;
+use crate::model::drill_checks::DRILL_READ_BYTES;
 use crate::model::oci::{Digest, OCI_INDEX, Reference, Tag};
 use crate::model::pulls::BLOCKED;
 use crate::registry::{
-    DRAINING, Error, ManifestRequest, Precondition, PutManifest, Registry, Repository, resolve_all,
+    DRAINING, Error, ManifestRequest, Precondition, PutManifest, RangeSpec, Registry, Repository,
+    resolve_all,
 };
 use crate::util::budget::Budget;
 
@@ -113,6 +115,11 @@ pub(super) fn health(
         Ok(()) if purpose.as_deref() != Some("rollout") && registry.is_aside()? => (
             planned,
             "this region is out of service for maintenance or a drill",
+        ),
+        // A new region serves direct requests, so it holds up no other region's rollout.
+        Ok(()) if purpose.as_deref() != Some("rollout") && registry.awaits_first_fill() => (
+            planned,
+            "this region is new, and is still fetching its first images",
         ),
         Ok(()) => return respond(empty_response(StatusCode::OK)),
     };
@@ -270,7 +277,7 @@ pub(super) async fn get_manifest(
     let mut response = if is_not_modified {
         StatusCode::NOT_MODIFIED.into_response()
     } else {
-        if request.method == Method::GET {
+        if request.method == Method::GET && !context.client.is_drill {
             let prefetcher = repository.registry.prefetcher();
             prefetcher.offer(repository.name(), &manifest.digest);
         }
@@ -423,7 +430,7 @@ pub(super) async fn get_blob(
             .with_header(header::CONTENT_TYPE, "application/octet-stream")
             .with_header(header::CONTENT_LENGTH, size.to_string())
     };
-    if headers::is_not_modified(&request.headers, digest) {
+    if !context.client.is_drill && headers::is_not_modified(&request.headers, digest) {
         repository.stat_blob(digest).await?;
         let mut response = StatusCode::NOT_MODIFIED.into_response();
         response.headers_mut().insert(header::ETAG, etag(digest));
@@ -436,6 +443,7 @@ pub(super) async fn get_blob(
     let requested = headers::text(&request.headers, header::RANGE).and_then(parse_ranges);
     let requested = requested.filter(|_| headers::allows_range(&request.headers, digest));
     let requested = match requested.as_deref() {
+        _ if context.client.is_drill => Some(RangeSpec::FromTo(0, DRILL_READ_BYTES - 1)),
         None => None,
         Some([range]) => Some(*range),
         Some(several) => {

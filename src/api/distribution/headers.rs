@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use axum::http::{HeaderMap, HeaderName, HeaderValue, header};
 
+use crate::model::drill_checks::DRILL_HEADER;
 use crate::model::node_survey::CLIENT_HEADER;
 use crate::model::oci::Digest;
 use crate::registry::Source;
@@ -30,6 +31,8 @@ pub const SOURCE: HeaderName = HeaderName::from_static("roadstead-source");
 pub const COMPLETE_ONLY: HeaderName = HeaderName::from_static("roadstead-whole");
 /// Marks a manifest HEAD as a test of the network path, which does not count as a pull.
 pub(crate) const PROBE: HeaderName = HeaderName::from_static("roadstead-probe");
+/// Marks the GET of a manifest or blob as a drill's read of a real image.
+pub(crate) const DRILL: HeaderName = HeaderName::from_static(DRILL_HEADER);
 /// Marks a manifest PUT as an import. The value is the tag's Unix time in ms, or 0 if unknown.
 pub const IMPORT: HeaderName = HeaderName::from_static("roadstead-import");
 /// Response header with the age of a read that the leader could not confirm.

@@ -85,6 +85,9 @@ fn offset(headers: &HeaderMap) -> u64 {
 struct ReadQuery {
     /// The offset after the last byte to send.
     end: Option<u64>,
+    /// Whether a drill reads the start of the blob, which must change nothing on this node.
+    #[serde(default)]
+    peek: bool,
 }
 
 /// Streams the requested range of a local blob, with its total size in a header.
@@ -93,9 +96,14 @@ async fn read(
     Path(digest): Path<String>,
     Query(query): Query<ReadQuery>,
     headers: HeaderMap,
-) -> Result<impl IntoResponse, ErrorResponse> {
+) -> Result<Response, ErrorResponse> {
     let digest: Digest = parse(&digest)?;
     let (start, end) = (offset(&headers), query.end.unwrap_or(u64::MAX));
+    if query.peek {
+        let peeked = registry.fetcher().peek_for_peer(&digest, end).await;
+        let (size, bytes) = peeked.map_err(error_response)?;
+        return Ok(([(SIZE_HEADER, size.to_string())], bytes).into_response());
+    }
     let blob = registry.fetcher().read_for_peer(&digest, start..end).await;
     let (size, body) = blob.map_err(error_response)?;
     let length = end.min(size).saturating_sub(start);
@@ -103,10 +111,8 @@ async fn read(
         (HeaderName::from_static(SIZE_HEADER), size.to_string()),
         (header::CONTENT_LENGTH, length.to_string()),
     ];
-    Ok((
-        headers,
-        Body::from_stream(TRANSFERS.meter(None, length, body)),
-    ))
+    let body = Body::from_stream(TRANSFERS.meter(None, length, body));
+    Ok((headers, body).into_response())
 }
 
 #[derive(Deserialize)]

@@ -103,7 +103,17 @@ impl Blob {
         digest: &Digest,
         volume: &Volume,
     ) -> io::Result<(Blob, Option<Vec<u8>>)> {
-        let file = OpenFile::new(File::open(path)?, volume);
+        Blob::from_file(File::open(path)?, path, digest, volume)
+    }
+
+    /// Like [`Self::open`], for the file at `path` that the caller has opened.
+    pub(crate) fn from_file(
+        file: File,
+        path: &Path,
+        digest: &Digest,
+        volume: &Volume,
+    ) -> io::Result<(Blob, Option<Vec<u8>>)> {
+        let file = OpenFile::new(file, volume);
         if let Some(checksums) = load_checksums(path)? {
             return Ok((Blob::new(file, checksums)?, None));
         }

@@ -26,12 +26,14 @@ use crate::api::types::{
 };
 use crate::cli::connection::{Connection, is_loopback};
 use crate::cli::drill::cleanup::clean_up;
+use crate::cli::drill::evidence::{Evidence, stop_signal};
 use crate::cli::drill::failures::failures;
 use crate::cli::drill::guarantees::Checks;
 use crate::cli::drill::limits::{Ending, Limits};
 use crate::cli::drill::partial::{PartialProbes, is_relayed};
 use crate::cli::drill::plan::{ScenarioArgs, check_preflight};
 use crate::cli::drill::probe::{Images, Measurements, Probe};
+use crate::cli::drill::real_images::RealImages;
 use crate::cli::drill::servers::Addresses;
 use crate::cli::drill::{baseline, preconditions, probe, report, shared_name};
 use crate::cli::output::Format;
@@ -57,16 +59,16 @@ const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug, clap::Args)]
 pub struct RunArgs {
     #[command(flatten)]
-    scope: ScenarioArgs,
+    pub scope: ScenarioArgs,
     /// Fail the drill if pushes, or the pulls through a shared host name, are unavailable for longer than this
     #[arg(long, value_parser = output::duration, default_value = "15s", value_name = "TIME")]
-    max_write_outage: Duration,
+    pub max_write_outage: Duration,
     /// Fail the drill if more than this many pulls fail where they should succeed
     #[arg(long, default_value_t = 0, value_name = "COUNT")]
     max_pull_errors: u64,
     /// Confirm the target region by name (required for all scenarios except leader-move and region-drain)
     #[arg(long, value_name = "REGION")]
-    confirm: Option<RegionName>,
+    pub confirm: Option<RegionName>,
 }
 
 /// The events of a drill, which are also printed as they occur.
@@ -94,7 +96,12 @@ impl Timeline {
 }
 
 /// Runs a drill and deletes its test images. Fails if the drill exceeds its limits.
-pub async fn run(args: &RunArgs, connection: Connection, format: Format) -> Result<(), Failure> {
+pub async fn run(
+    args: &RunArgs,
+    connection: Connection,
+    format: Format,
+    evidence: &Evidence,
+) -> Result<(), Failure> {
     let cluster_client = connection.clone().open()?.quiet();
     let planned = preconditions::check(&args.scope, &cluster_client).await?;
     let (plan, addresses, client) = (&planned.plan, &planned.addresses, &planned.control);
@@ -106,6 +113,7 @@ pub async fn run(args: &RunArgs, connection: Connection, format: Format) -> Resu
             output::print(shared_name::NONE_RECOGNIZED)?;
         }
     }
+    evidence.planned(plan);
     check_preflight(plan)?;
     let naming = test_policy::check(client).await?;
     check_confirmed(args, plan)?;
@@ -123,15 +131,19 @@ pub async fn run(args: &RunArgs, connection: Connection, format: Format) -> Resu
     let start = async {
         let baseline = baseline::establish(&probes, naming);
         let images = with_elapsed_time("testing every address", baseline).await?;
+        let servers = probes.iter().map(|probe| &probe.server);
+        let reads =
+            RealImages::read_before_fault(&connection, &cluster_client, client, plan, servers);
+        let real_images = with_elapsed_time("reading real images", reads).await?;
         let query = DrillQuery {
             force: args.scope.force,
         };
         let body = planned.request.clone();
         let started = client.send(StartDrill { query, body }).await?;
-        Ok((images, started))
+        Ok((images, real_images, started))
     };
-    let (images, started) = match start.await {
-        Ok(both) => both,
+    let (images, real_images, started) = match start.await {
+        Ok(prepared) => prepared,
         Err(failure) => {
             // Another drill that has started meanwhile still needs its images.
             let query = ScenariosQuery::default();
@@ -142,13 +154,16 @@ pub async fn run(args: &RunArgs, connection: Connection, format: Format) -> Resu
             return Err(failure);
         }
     };
+    evidence.started(&started.id);
     let drill = Drill {
+        evidence,
         args,
         cluster_client,
         client: planned.control,
         addresses: planned.addresses,
         probes,
         images,
+        real_images,
         started,
         timeline: Timeline {
             began: Instant::now(),
@@ -160,7 +175,7 @@ pub async fn run(args: &RunArgs, connection: Connection, format: Format) -> Resu
     };
     let measured = tokio::select! {
         measured = drill.measure() => measured,
-        _ = tokio::signal::ctrl_c() => {
+        () = stop_signal() => {
             let next_step = "the region is returning to service; check with `roadstead status`";
             Err(Failure::other("the drill was interrupted", next_step))
         }
@@ -168,12 +183,13 @@ pub async fn run(args: &RunArgs, connection: Connection, format: Format) -> Resu
     let report = match measured {
         Ok(report) => report,
         Err(failure) => {
+            evidence.interrupted(&failure, &drill.timeline.events.borrow());
             drill.abort().await?;
             with_elapsed_time("deleting test images", clean_up(&drill.client)).await;
             return Err(failure);
         }
     };
-    format.show(&report, report::summary)?;
+    evidence.finished(&report)?;
     with_elapsed_time("deleting test images", clean_up(&drill.client)).await;
     if report.passed {
         return Ok(());
@@ -213,6 +229,7 @@ fn check_confirmed(args: &RunArgs, plan: &DrillPlan) -> Result<(), Failure> {
 /// A drill in progress.
 struct Drill<'a> {
     args: &'a RunArgs,
+    evidence: &'a Evidence,
     /// A client for all servers, including those of the target region.
     cluster_client: Client,
     /// A client for the servers through which the drill is controlled.
@@ -223,6 +240,7 @@ struct Drill<'a> {
     started: DrillStarted,
     timeline: Timeline,
     images: Images,
+    real_images: RealImages,
     /// The additional probes of a partial failure.
     partial: Option<PartialProbes>,
     /// The first failure that the drill did not cause.
@@ -336,9 +354,15 @@ impl Drill<'_> {
         self.timeline
             .record(format!("{scenario} started on {target}"));
         let observing = async {
-            if let Some(partial) = &self.partial {
-                partial.observe(&self.started.id, started..until).await;
-            }
+            let partial = async {
+                if let Some(partial) = &self.partial {
+                    partial.observe(&self.started.id, started..until).await;
+                }
+            };
+            let real_images = self
+                .real_images
+                .read_during(plan, started..until, limits.max_outage);
+            tokio::join!(partial, real_images);
             Ok(())
         };
         let (fault_end, is_early) = tokio::select! {
@@ -440,6 +464,7 @@ impl Drill<'_> {
         if let Some(partial) = &self.partial {
             checks.add(Kind::Recovery.into(), partial.verify_recovery(id).await);
         }
+        let images = self.real_images.evaluate(&mut checks);
         if lacks_shared_name(plan, &self.addresses) {
             let reason = "none was recognized in `--server`; put it first there, followed by \
                           the URL of every region";
@@ -476,8 +501,11 @@ impl Drill<'_> {
             write_outage_limit_ms: milliseconds(limits.max_outage),
             timeline: self.timeline.events.borrow().clone(),
             regions,
+            images,
             results: checks.results,
             not_tested: checks.not_tested,
+            context: self.evidence.context(),
+            unfinished: None,
             client_version: Some(env!("CARGO_PKG_VERSION").to_owned()),
             unmeasured_regions: self.addresses.unmeasured_regions.clone(),
         }

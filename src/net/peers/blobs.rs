@@ -60,7 +60,7 @@ impl Peers {
         digest: &Digest,
         offset: u64,
     ) -> Result<(u64, reqwest::Response), PeerError> {
-        self.request_blob(from, digest, offset, None).await
+        self.request_blob(from, digest, offset, "").await
     }
 
     /// Reads a range of a blob. Returns the blob's total size and a stream that never exceeds the
@@ -71,7 +71,9 @@ impl Peers {
         digest: &Digest,
         range: Range<u64>,
     ) -> Result<(u64, BoxStream<'static, io::Result<Bytes>>), PeerError> {
-        let request = self.request_blob(from, digest, range.start, Some(range.end));
+        // The peer protocol has the end in the query, and not in the header.
+        let query = format!("?end={}", range.end);
+        let request = self.request_blob(from, digest, range.start, &query);
         let (size, response) = tokio::select! {
             response = request => response?,
             () = self.wait_until_silent(from) => {
@@ -79,6 +81,18 @@ impl Peers {
             }
         };
         Ok((size, truncated(response, range.end - range.start)))
+    }
+
+    /// Reads the first `len` bytes of a blob for a drill, which changes nothing on the peer.
+    pub(crate) async fn peek_blob(
+        &self,
+        from: NodeId,
+        digest: &Digest,
+        len: u64,
+    ) -> Result<BoxStream<'static, io::Result<Bytes>>, PeerError> {
+        let query = format!("?end={len}&peek=true");
+        let (_, response) = self.request_blob(from, digest, 0, &query).await?;
+        Ok(truncated(response, len))
     }
 
     /// Requests a blob as delta frames against one of `bases`. Returns the base that the holder has
@@ -145,10 +159,8 @@ impl Peers {
         from: NodeId,
         digest: &Digest,
         offset: u64,
-        end: Option<u64>,
+        query: &str,
     ) -> Result<(u64, reqwest::Response), PeerError> {
-        // The peer protocol has the end in the query, and not in the header.
-        let query = end.map(|end| format!("?end={end}")).unwrap_or_default();
         let build = || {
             let request = self.http_request(from, Method::GET, &format!("/blobs/{digest}{query}"));
             request.map(|request| request.header("range", format!("bytes={offset}-")))

@@ -107,7 +107,9 @@ impl Repository {
         request: ManifestRequest<'_>,
     ) -> Result<Option<String>, Error> {
         let has_accounts = self.registry.inner.has_accounts;
-        let decision = self.decide_pull(manifest, Some(request), has_accounts);
+        // A drill runs as an administrator, but stands in for a client without exemptions.
+        let request = (!self.client.is_drill).then_some(request);
+        let decision = self.decide_pull(manifest, request, has_accounts);
         match decision.await? {
             Admission::Allow => Ok(None),
             Admission::Warn(warning) => Ok(Some(warning.chars().take(MAX_WARNING_CHARS).collect())),
@@ -135,7 +137,7 @@ impl Repository {
         let clock = || self.registry.metadata().wall_ms();
         let validity = || Ok::<_, io::Error>((view.applied_index()?, clock() / DAY_MS));
         let key = (self.name.clone(), manifest.digest.clone());
-        let allowed_pulls = &self.registry.inner.admission.allowed_pulls;
+        let allowed_pulls = &self.admission_caches().allowed_pulls;
         if let Some(approved) = allowed_pulls.get(&key)
             && approved == validity()?
         {
@@ -275,7 +277,7 @@ impl Repository {
             .held_manifest(&self.name, digest)?
             .filter(|it| !it.fetched && now_ms.abs_diff(it.pushed_at_ms) < OWN_PUSH_MS);
         let accounts = view.accounts_of(&self.principal.who, now_ms)?;
-        let pushes = &self.registry.inner.admission.pushes;
+        let pushes = &self.admission_caches().pushes;
         let has_repeated = |name: &str| {
             pushes
                 .get(&(self.name.clone(), digest.clone(), name.to_owned()))

@@ -115,7 +115,7 @@ impl Repository {
         if let Some(recorded) = self.registry.view().inspection(digest)? {
             return Ok(recorded);
         }
-        let inspections = &self.registry.inner.admission.inspections;
+        let inspections = &self.admission_caches().inspections;
         let slot = inspections.get(digest).unwrap_or_default();
         inspections.insert(digest.clone(), slot.clone());
         let (repository, manifest, digest) = (self.clone(), manifest.clone(), digest.clone());
@@ -145,7 +145,7 @@ impl Repository {
         &self,
         stored: &StoredManifest,
     ) -> Result<Option<&'static str>, Error> {
-        let cache = &self.registry.inner.admission.formats;
+        let cache = &self.admission_caches().formats;
         let Ok(manifest) = Manifest::parse(Some(&stored.media_type), &stored.bytes) else {
             return Ok(None);
         };
@@ -199,7 +199,8 @@ impl Repository {
     }
 
     async fn read_inspection(&self, manifest: &Manifest) -> Result<Inspection, Error> {
-        let has_upstream = self.registry.view().upstream_of(&self.name)?.is_some();
+        let has_upstream =
+            !self.client.is_drill && self.registry.view().upstream_of(&self.name)?.is_some();
         let open = |digest: Digest, len: Option<usize>| async move {
             // A range from an upstream cannot be verified.
             let range = len
@@ -228,7 +229,7 @@ impl Repository {
             || layers
                 .iter()
                 .any(|layer| layer.size > MAX_CONFIG_BYTES as u64);
-        if is_slow {
+        if is_slow && !self.client.is_drill {
             let note = Body::NoteInspection(pb::NoteInspection {
                 digest: digest.to_string(),
                 config_has_rootfs: inspection.config_has_rootfs,

@@ -16,7 +16,7 @@ impl Repository {
     /// Classifies a manifest. The result is cached by digest, unless content that it depends on is
     /// missing.
     pub(super) async fn kind(&self, stored: &StoredManifest) -> Result<Kind, Error> {
-        let cache = &self.registry.inner.admission.manifest_kinds;
+        let cache = &self.admission_caches().manifest_kinds;
         if let Some(kind) = cache.get(&stored.digest) {
             return Ok(kind);
         }

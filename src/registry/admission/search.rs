@@ -109,7 +109,8 @@ impl Repository {
             return stored;
         }
         let (cache, view) = (self.registry.upstream_cache(), self.registry.view());
-        if let Some(origin) = cache.origin_of(&self.name)?
+        if !self.client.is_drill
+            && let Some(origin) = cache.origin_of(&self.name)?
             && origin.upstream.allows(&origin.remote_name)
             && let Some(record) = view.held_manifest(&self.name, digest)?
             // `fetched` marks a manifest that was cached from the upstream rather than pushed.
@@ -205,7 +206,7 @@ impl Repository {
     ) -> Result<Verified<Arc<Approval>>, Error> {
         let view = self.registry.view();
         let key = (self.name.clone(), image.clone(), trust.fingerprint());
-        let searches = &self.registry.inner.admission.signatures.searches;
+        let searches = &self.admission_caches().signatures.searches;
         match searches.get(&key) {
             Some(Search::Signed(approval)) if self.still_exists(&view, &approval.evidence)? => {
                 // The blob is needed again after a restart, so it must not be evicted before the
@@ -369,7 +370,7 @@ impl Repository {
         reach: Reach,
     ) -> Result<Verified<Approval>, Error> {
         let (manifest, subject) = (&candidate.manifest, &candidate.subject);
-        let cache = &self.registry.inner.admission.signatures;
+        let cache = &self.admission_caches().signatures;
         let blob = match cache.result(manifest, subject, trust) {
             Some(blob) => blob,
             None => {

@@ -9,6 +9,8 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::time::Duration;
 
+use futures_util::stream;
+
 use crate::blobs::ByteStream;
 use crate::model::access::{Action, Rights};
 use crate::model::oci::{Algorithm, Digest};
@@ -17,6 +19,7 @@ use crate::model::proto::state::v1::command::Body;
 use crate::registry::error::Error;
 use crate::registry::links::lookup::Asked;
 use crate::registry::pull::fetch::Scope;
+use crate::registry::pull::peek::MAX_PEEK_BYTES;
 use crate::registry::push::late_blobs::is_over_quota;
 use crate::registry::range::{RangeSpec, resolve};
 use crate::registry::repository::handle::Repository;
@@ -248,6 +251,9 @@ impl Repository {
         let Some(url) = node.blobs.presigned_url(digest).await? else {
             return Ok(None);
         };
+        if self.client.is_drill {
+            return self.recorded_size(digest).map(|_| Some(url.into()));
+        }
         self.check_not_blocked_manifest(digest)?;
         let size = links.linked_size(&self.name, digest, Asked::All).await?;
         if let Some(size) = size
@@ -294,6 +300,9 @@ impl Repository {
         budget: Budget,
         store_timeout: Option<Duration>,
     ) -> Result<BlobBody, Error> {
+        if self.client.is_drill {
+            return Box::pin(self.peek_blob(digest, range)).await;
+        }
         let registry = &self.registry;
         let origin = registry.upstream_cache().origin_of(&self.name)?;
         let size = match self.size(digest, origin.as_ref()).await? {
@@ -333,6 +342,34 @@ impl Repository {
             range,
             source,
             body,
+        })
+    }
+
+    /// Returns the size of a blob that the replicated state links. Unlike [`Self::stat_blob`], this
+    /// renews no link and asks no other node.
+    fn recorded_size(&self, digest: &Digest) -> Result<u64, Error> {
+        self.check_not_blocked_manifest(digest)?;
+        let view = self.registry.view();
+        if !view.is_blob_linked(&self.name, digest)? {
+            return Err(Error::BlobUnknown);
+        }
+        view.blob_size(digest)?.ok_or(Error::BlobUnknown)
+    }
+
+    /// Reads the start of a blob for a drill, up to the end of `range` or [`MAX_PEEK_BYTES`].
+    async fn peek_blob(
+        &self,
+        digest: &Digest,
+        range: Option<RangeSpec>,
+    ) -> Result<BlobBody, Error> {
+        let size = self.recorded_size(digest)?;
+        let len = resolve(range, size)?.end.min(MAX_PEEK_BYTES);
+        let (source, bytes) = self.registry.fetcher().peek(digest, len).await?;
+        Ok(BlobBody {
+            size,
+            range: 0..len,
+            source,
+            body: Box::pin(stream::iter([Ok(bytes)])),
         })
     }
 

@@ -13,6 +13,9 @@ pub(crate) struct ClientRequest {
     pub is_head: bool,
     /// If set, a manifest read does not count as a pull.
     pub is_probe: bool,
+    /// Set for a drill's read of a real image. It is no pull, changes nothing, contacts no upstream,
+    /// and has no exemption from pull policies. It is authorized only with `*:admin`.
+    pub is_drill: bool,
     /// Set if the client is another Roadstead, or its CLI.
     pub is_transfer: bool,
     /// Set if the credentials are a Kubernetes node's, which pulls for the author of any Pod.
@@ -21,4 +24,11 @@ pub(crate) struct ClientRequest {
     pub is_complete_only: bool,
     /// The unverified user name of a scanner that reads a manifest, in a registry without accounts.
     pub claimed_scanner: Option<AccountName>,
+}
+
+impl ClientRequest {
+    /// Returns whether a manifest read only tests the registry, and therefore is no pull.
+    pub fn is_test(&self) -> bool {
+        self.is_probe || self.is_drill
+    }
 }

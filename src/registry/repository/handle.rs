@@ -4,10 +4,12 @@
 
 use std::io;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use crate::model::access::{AccountName, Action, CredentialId, Pattern, Principal, Rights, Who};
 use crate::model::oci::RepositoryName;
 use crate::model::proto::state::v1 as pb;
+use crate::registry::admission::cache::AdmissionCaches;
 use crate::registry::error::Error;
 use crate::registry::handle::Registry;
 use crate::registry::repository::client::ClientRequest;
@@ -39,6 +41,9 @@ pub struct Repository {
     admitted_by: AdmittedBy,
     /// The identity whose grant permits the action, if the caller has several.
     permitted_by: Option<AccountName>,
+    /// Replaces the node's caches in a drill's read. An approval from before the fault would otherwise
+    /// hide that a signature has become unreadable.
+    own_admission_caches: Option<Arc<AdmissionCaches>>,
 }
 
 impl Registry {
@@ -86,6 +91,7 @@ impl Registry {
         };
         Ok(Repository {
             client: client.clone(),
+            own_admission_caches: client.is_drill.then(Arc::default),
             ..repository
         })
     }
@@ -136,6 +142,7 @@ impl Registry {
             copied_from: None,
             admitted_by: AdmittedBy::Rights,
             permitted_by: None,
+            own_admission_caches: None,
         }
     }
 
@@ -188,6 +195,14 @@ impl Repository {
 
     pub fn name(&self) -> &RepositoryName {
         &self.name
+    }
+
+    /// Returns the caches that this request's policy checks use.
+    pub(in crate::registry) fn admission_caches(&self) -> &AdmissionCaches {
+        match &self.own_admission_caches {
+            Some(own) => own,
+            None => &self.registry.inner.admission,
+        }
     }
 
     /// Returns whether only `anonymous-from` permits the request.

@@ -79,11 +79,11 @@ impl Repository {
         })
     }
 
-    /// Counts a read of the manifest as a pull, for retention and eviction. The reads of probes and
-    /// replication rules are not use.
+    /// Counts a read of the manifest as a pull, for retention and eviction. The reads of probes, drills
+    /// and replication rules are not use.
     pub(crate) fn count_for_retention(&self, digest: &Digest) -> Result<(), Error> {
         let is_rule = matches!(self.principal.who, Who::Rule(_));
-        if !self.client.is_probe && !is_rule {
+        if !self.client.is_test() && !is_rule {
             let tracker = self.registry.pull_tracker();
             let has_others = !self.principal.ci_login().others.is_empty();
             let scanner = if has_others {
@@ -104,7 +104,7 @@ impl Repository {
         last_address: Option<IpAddr>,
         refusal: Option<&str>,
     ) {
-        if self.client.is_probe {
+        if self.client.is_test() {
             return;
         }
         let last_at_ms = self.registry.metadata().wall_ms();
@@ -375,6 +375,9 @@ impl Repository {
         budget: Budget,
     ) -> Result<Lookup, Error> {
         let (view, cache) = (self.registry.view(), self.registry.upstream_cache());
+        if self.client.is_drill {
+            return Ok(Lookup::Stored(None));
+        }
         if self.client.is_complete_only {
             let digest = match reference {
                 Reference::Digest(digest) => Some(digest.clone()),

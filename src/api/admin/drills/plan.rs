@@ -192,7 +192,8 @@ fn scenario_checks(
 }
 
 /// Names the reported images that depend on `region`, even if the request accepts their outage.
-/// Returns `None` if no cluster reports its images.
+/// Returns `None` if no cluster reports its images. Reads only the records of replicas, so whether the
+/// images can be pulled is left to the drill.
 async fn in_use_check(
     api: &Api,
     inputs: &StatusInputs,
@@ -225,7 +226,10 @@ async fn in_use_check(
     );
     let (description, is_safe) = match found.count {
         1.. if request.accept_single_copies => ("the outage of images in use is accepted", true),
-        count => ("every image in use stays pullable", count == 0),
+        count => (
+            "no image in use is recorded only in this region",
+            count == 0,
+        ),
     };
     Ok(Some(DrillCheck {
         ok: is_safe,

@@ -1,0 +1,209 @@
+//! Turns the reads of real images into the checks of a drill. Performs no I/O.
+//!
+//! Invariants:
+//! - An image counts as pulled only if every address served it before and during the fault.
+//! - Only [`ImageChecks::failures`] names images, because every account may read the rest of a report.
+
+use crate::api::types::{DrillImage, DrillImages, ImageChecks, ImageFailure};
+use crate::cli::drill::guarantees::{Checks, TOO_SHORT_HINT};
+use crate::model::drill_checks::{Kind, Subject};
+
+/// The space for failures in a stored report, which may have 64 KiB in all.
+const MAX_FAILURES_BYTES: usize = 32 << 10;
+const MAX_ERROR_CHARS: usize = 300;
+
+/// The result of reading one image at one address.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub enum Read {
+    Unfinished,
+    Served,
+    Failed(String),
+}
+
+/// The results at one address, in the order of the selected images.
+pub struct AddressReads {
+    pub subject: Subject,
+    pub before: Vec<Read>,
+    /// Unfinished unless the image was served before the fault.
+    pub during: Vec<Read>,
+}
+
+/// Adds a check for each address, and returns the results by image.
+pub fn judge(checks: &mut Checks, selection: &DrillImages, reads: &[AddressReads]) -> ImageChecks {
+    let mut images = ImageChecks {
+        source: selection.source,
+        total: selection.total,
+        selected: selection.images.len() as u64,
+        pulled: 0,
+        failed: 0,
+        already_broken: 0,
+        not_tested: 0,
+        failures: Vec::new(),
+        omitted_failures: 0,
+    };
+    let mut failures = Vec::new();
+    for (index, image) in selection.images.iter().enumerate() {
+        let failed = failure(image, index, reads, false);
+        let broken = failure(image, index, reads, true);
+        let is_served = |address: &AddressReads| address.during[index] == Read::Served;
+        match (&failed, &broken) {
+            (Some(_), _) => images.failed += 1,
+            (None, Some(_)) => images.already_broken += 1,
+            _ if !reads.is_empty() && reads.iter().all(is_served) => images.pulled += 1,
+            _ => images.not_tested += 1,
+        }
+        failures.extend(failed.into_iter().chain(broken));
+    }
+    failures.sort_by_key(|failure| failure.is_already_broken);
+    let mut bytes = 0;
+    for failure in failures {
+        bytes += serde_json::to_vec(&failure).unwrap_or_default().len();
+        if bytes <= MAX_FAILURES_BYTES {
+            images.failures.push(failure);
+        } else {
+            images.omitted_failures += 1;
+        }
+    }
+    for address in reads {
+        judge_address(checks, address);
+    }
+    if images.already_broken > 0 {
+        checks.skip(
+            format!("{} of the {}", images.already_broken, images.source.noun()),
+            "their pulls failed before the fault; repair them, and repeat the drill",
+        );
+    }
+    images
+}
+
+/// Returns the addresses that did not serve an image, either before or during the fault.
+fn failure(
+    image: &DrillImage,
+    index: usize,
+    reads: &[AddressReads],
+    is_before: bool,
+) -> Option<ImageFailure> {
+    let errors = Vec::from_iter(reads.iter().filter_map(|address| {
+        let results = if is_before {
+            &address.before
+        } else {
+            &address.during
+        };
+        match &results[index] {
+            Read::Failed(error) => Some((address.subject.name().to_owned(), error)),
+            Read::Served | Read::Unfinished => None,
+        }
+    }));
+    let (_, error) = errors.first()?;
+    let separator = if image.reference.contains(':') {
+        '@'
+    } else {
+        ':'
+    };
+    Some(ImageFailure {
+        image: format!("{}{separator}{}", image.repository, image.reference),
+        digest: image.digest.clone(),
+        error: error.chars().take(MAX_ERROR_CHARS).collect(),
+        addresses: Vec::from_iter(errors.iter().map(|(name, _)| name.clone())),
+        is_already_broken: is_before,
+    })
+}
+
+fn judge_address(checks: &mut Checks, address: &AddressReads) {
+    let id = Kind::Images.of(&address.subject);
+    let is_failed = |read: &&Read| matches!(read, Read::Failed(_));
+    let failed = address.during.iter().filter(is_failed).count();
+    let broken = address.before.iter().filter(is_failed).count();
+    let served = address.during.iter().filter(|read| **read == Read::Served);
+    let served = served.count();
+    let unfinished = address.during.len() - failed - broken - served;
+    if failed > 0 {
+        let reason = format!("{failed} image(s) pulled before the fault, but not during it");
+        checks.record(id, Err(reason));
+    } else if unfinished > 0 {
+        let reason = format!("{unfinished} image(s) were not read in time; {TOO_SHORT_HINT}");
+        checks.skip(id, reason);
+    } else if served > 0 {
+        checks.record(id, Ok(()));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::api::types::ImageSource;
+
+    /// Judges one history for each address, with a character for each image: served throughout (`+`),
+    /// failed during the fault (`-`) or before it (`x`), and unfinished during (`?`) or before it (`.`).
+    fn judged(histories: &[&str]) -> (ImageChecks, Checks) {
+        let image = |number| DrillImage {
+            repository: "team/app".to_owned(),
+            reference: format!("v{number}"),
+            digest: format!("sha256:{number:064}"),
+            manifests: Vec::new(),
+            blobs: Vec::new(),
+        };
+        let selection = DrillImages {
+            is_supported: true,
+            source: ImageSource::InUse,
+            total: 500,
+            images: (0..histories[0].len()).map(image).collect(),
+        };
+        let failed = || Read::Failed("503: team/app ".repeat(100));
+        let reads = Vec::from_iter(histories.iter().zip(1..).map(|(history, number)| {
+            let results = history.chars().map(|result| match result {
+                '+' => (Read::Served, Read::Served),
+                '-' => (Read::Served, failed()),
+                'x' => (failed(), Read::Unfinished),
+                '?' => (Read::Served, Read::Unfinished),
+                _ => (Read::Unfinished, Read::Unfinished),
+            });
+            let (before, during) = results.unzip();
+            AddressReads {
+                subject: Subject::Region(format!("r{number}")),
+                before,
+                during,
+            }
+        }));
+        let mut checks = Checks::default();
+        (judge(&mut checks, &selection, &reads), checks)
+    }
+
+    #[test]
+    fn only_an_image_that_stops_pulling_fails_the_drill() {
+        let (images, checks) = judged(&["+x-?", "+++-"]);
+        assert_eq!(
+            images.summary(),
+            "images in use: 1 of 4 pulled during the fault, 2 FAILED, 1 already broken (a random \
+             sample of all 500)"
+        );
+        let listed = images.failures.iter();
+        let listed = listed.map(|failure| format!("{} {}", failure.image, failure.addresses[0]));
+        let expected = ["team/app:v2 r1", "team/app:v3 r2", "team/app:v1 r1"];
+        assert_eq!(Vec::from_iter(listed), expected);
+        assert_eq!(checks.problems.len(), 2);
+        assert!(!checks.problems.concat().contains("team/app"));
+
+        let (images, checks) = judged(&["+x", "++"]);
+        assert_eq!((images.pulled, images.already_broken), (1, 1));
+        assert_eq!((checks.problems.len(), checks.not_tested.len()), (0, 1));
+    }
+
+    #[test]
+    fn an_address_passes_only_if_every_read_finished() {
+        for history in ["+?", "+.", "xx"] {
+            let (images, checks) = judged(&[history]);
+            assert!(images.pulled < 2 && checks.results.is_empty(), "{history}");
+            assert_eq!(checks.not_tested.len(), 1, "{history}");
+        }
+        let (_, checks) = judged(&["++"]);
+        assert!(checks.results[0].ok && checks.not_tested.is_empty());
+    }
+
+    #[test]
+    fn the_failures_fit_into_a_stored_report() {
+        let (images, _) = judged(&[&"-".repeat(100)]);
+        assert_eq!(images.failures.len() as u64 + images.omitted_failures, 100);
+        assert!(serde_json::to_vec(&images).unwrap().len() < MAX_FAILURES_BYTES + 1000);
+    }
+}
