@@ -205,7 +205,7 @@ macro_rules! types {
 fn types() -> BTreeMap<&'static str, RoundTrip> {
     let stored = types! { state:
         LogId Vote Node VoterSet Membership StoredMembership Blank Entry RequestId Command CreateCluster
-        PreferLeader PauseCollection ForgetBlobs ExpireUntagged Untagged CollectionPause StartMaintenance EndMaintenance MaintenanceRecord DrillRecord TakeOver PlaceRegion Place Pulled Pull CollectPulls PullsReported PullCoverageRecord
+        PreferLeader PauseCollection ForgetBlobs ExpireUntagged Untagged CollectionPause StartMaintenance EndMaintenance MaintenanceRecord DrillRecord DrillAttempt RecordDrillAttempt ScheduleDrills DrillScheduleRecord TakeOver PlaceRegion Place Pulled Pull CollectPulls PullsReported PullCoverageRecord
         Import MigrateProvenance RecordSync SyncedTag DeleteImages DeleteStep ForgetHistory EcrAuth
         Restore TagMove EmptyBin Binned ExpireTags DueTag SetHold NoteTransfer RecordBackup TransferRecord CountUsage BinnedRecord HoldRecord UsageRecord UsageWalkRecord
         PutProvider RemoveProvider SignIn LinkAccount PutWebhook RemoveWebhook NoteDelivery Trouble AnnounceWhole ForgetEvents PutScanner RemoveScanner NoteVerdict ScannerRecord VerdictRecord FindingsRecord Finding
@@ -253,6 +253,7 @@ fn types() -> BTreeMap<&'static str, RoundTrip> {
         PullRecordsRequest PullRecordsResponse PullRow Puller PullTally RemovedNode PushActivityRequest
         PushActivityResponse VolumeUseRequest VolumeUseResponse UploadUse UploadOwner
         PlanEarlyCollectionRequest PlanEarlyCollectionResponse StartEarlyCollectionRequest
+        FirstFill EndFirstFillRequest EndFirstFillResponse
         StartEarlyCollectionResponse
     };
     stored.into_iter().chain(peer_messages).collect()

@@ -58,7 +58,7 @@ const RECORDS: &[fn(&[u8])] = records! {
     PutSigningKey Used Use AccountRecord SecretRecord GrantRecord CiTrust GroupRecord SigningKeyRecord
     UsedRecord RaiseVersion Drain Resume Remove Forget SetRole Release Met Pushed PreferLeader TakeOver
     PauseCollection ForgetBlobs ExpireUntagged Untagged CollectionPause ScrubRecord ScrubPass ScrubFinding
-    StartMaintenance EndMaintenance MaintenanceRecord DrillRecord PlaceRegion Place Pulled Pull CollectPulls PullsReported PullCoverageRecord
+    StartMaintenance EndMaintenance MaintenanceRecord DrillRecord DrillAttempt RecordDrillAttempt ScheduleDrills DrillScheduleRecord PlaceRegion Place Pulled Pull CollectPulls PullsReported PullCoverageRecord
     PutUpstream RemoveUpstream CheckedTag NoteSighting SightingsRecord Sighting PulledManifest NoteAllowance Allowance UpstreamRecord Pin
     Import MigrateProvenance RecordSync SyncedTag DeleteImages DeleteStep ForgetHistory EcrAuth
     Restore TagMove EmptyBin Binned ExpireTags DueTag SetHold NoteTransfer RecordBackup TransferRecord CountUsage BinnedRecord HoldRecord UsageRecord UsageWalkRecord

@@ -160,6 +160,12 @@ impl Gauges {
         // A drill is a rehearsed outage of a region.
         let passed_at = gauge_value(view.drill_passed_at_ms()? / 1000);
         metrics.drill_last_passed_timestamp_seconds.set(passed_at);
+        let overdue_drills = view.overdue_drills(self.metadata.wall_ms())?;
+        for to in view.regions_to_drill()? {
+            let is_overdue = overdue_drills.contains(&to);
+            let gauge = metrics.drill_overdue.get_or_create(&Region { to });
+            gauge.set(i64::from(is_overdue));
+        }
         metrics
             .in_use_reports_denied
             .set(gauge_value(view.denied_reports()? as u64));
@@ -234,6 +240,7 @@ impl Gauges {
         }
         for to in previous_regions.difference(&regions).cloned() {
             metrics.region_up.remove(&Region { to: to.clone() });
+            metrics.drill_overdue.remove(&Region { to: to.clone() });
             metrics.region_relayed.remove(&Region { to: to.clone() });
             metrics.round_trip_seconds.remove(&Region { to });
         }

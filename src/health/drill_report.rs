@@ -15,6 +15,9 @@ pub(super) struct Report {
     pub peer_region: Option<String>,
     pub began_ms: u64,
     pub passed: bool,
+    /// `refused` or `aborted`, if the drill has no result.
+    #[serde(default)]
+    pub unfinished: Option<String>,
     problems: Vec<IgnoredAny>,
     #[serde(default)]
     checks: Vec<Check>,
@@ -39,10 +42,14 @@ impl Report {
     /// Returns `None` if the report does not parse, since a later release may have written it.
     pub fn parse(stored: &[u8]) -> Option<Report> {
         let mut report: Report = serde_json::from_slice(stored).ok()?;
-        if report.results.is_empty() {
+        if report.results.is_empty() && report.unfinished.is_none() {
             report.results = report.results_from_sentences();
         }
         Some(report)
+    }
+
+    pub fn is_refused(&self) -> bool {
+        self.unfinished.as_deref() == Some("refused")
     }
 
     /// Counts the checks that the drill skipped, or passed without an observation.

@@ -1,5 +1,5 @@
-//! Summarizes the stored drill reports for the status: each region's last drill, and the checks that
-//! have failed and not passed since.
+//! Summarizes the stored drill reports for the status: each region's last drill, the checks that
+//! have failed and not passed since, and the overdue drills.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -60,26 +60,68 @@ impl Subjects<'_> {
     }
 }
 
-/// The stored drill reports, newest first.
+fn summarize(report: &Report) -> LastDrill {
+    LastDrill {
+        id: report.id.clone(),
+        scenario: report.scenario.clone(),
+        began_ms: report.began_ms,
+        passed: report.passed,
+        aborted: report.unfinished.is_some() && !report.is_refused(),
+        checks_not_tested: report.checks_not_tested(),
+    }
+}
+
 #[derive(Default)]
-pub struct DrillHistory(Vec<Report>);
+pub struct DrillHistory {
+    /// The stored drill reports, newest first.
+    reports: Vec<Report>,
+    /// The regions whose scheduled drill is overdue.
+    overdue: BTreeSet<String>,
+}
 
 impl DrillHistory {
     pub(super) fn read(stored: &[Bytes]) -> DrillHistory {
-        DrillHistory(stored.iter().filter_map(|it| Report::parse(it)).collect())
+        let reports = stored.iter().filter_map(|report| Report::parse(report));
+        DrillHistory {
+            reports: reports.collect(),
+            overdue: BTreeSet::new(),
+        }
+    }
+
+    pub(super) fn with_overdue(self, overdue: BTreeSet<String>) -> DrillHistory {
+        DrillHistory { overdue, ..self }
+    }
+
+    /// Returns a warning for each region whose scheduled drill is overdue.
+    pub(super) fn overdue(&self) -> Vec<Condition> {
+        let warning = |region: &String| {
+            let condition = codes::DRILL_OVERDUE.of_cluster(format!(
+                "the scheduled drill of region {region} is overdue; see `roadstead drill history`, \
+                 or run `roadstead drill unschedule` if drills are no longer scheduled"
+            ));
+            condition.about(format!("region {region}"))
+        };
+        self.overdue.iter().map(warning).collect()
+    }
+
+    /// Returns the latest attempt to drill each region, where that attempt was refused.
+    pub(super) fn refusals_of(&self, regions: &[Region]) -> BTreeMap<String, LastDrill> {
+        let refusal = |region: &Region| {
+            let mut reports = self.reports.iter();
+            let latest = reports.find(|report| report.region == region.name)?;
+            latest
+                .is_refused()
+                .then(|| (region.name.clone(), summarize(latest)))
+        };
+        regions.iter().filter_map(refusal).collect()
     }
 
     /// Returns the last drill of each region, or `None` if it has never had one.
     pub(super) fn last_of(&self, regions: &[Region]) -> BTreeMap<String, Option<LastDrill>> {
         let last = |region: &Region| {
-            let report = self.0.iter().find(|it| it.region == region.name)?;
-            Some(LastDrill {
-                id: report.id.clone(),
-                scenario: report.scenario.clone(),
-                began_ms: report.began_ms,
-                passed: report.passed,
-                checks_not_tested: report.checks_not_tested(),
-            })
+            let mut started = self.reports.iter().filter(|report| !report.is_refused());
+            let report = started.find(|report| report.region == region.name)?;
+            Some(summarize(report))
         };
         regions
             .iter()
@@ -91,9 +133,9 @@ impl DrillHistory {
     /// and whose subject still exists.
     pub(super) fn failures(&self, subjects: &Subjects) -> Vec<Condition> {
         let mut conditions = Vec::new();
-        for (age, report) in self.0.iter().enumerate() {
+        for (age, report) in self.reports.iter().enumerate() {
             let (region, scenario, id) = (&report.region, &report.scenario, &report.id);
-            let failed = subjects.open_failures(report, &self.0[..age]);
+            let failed = subjects.open_failures(report, &self.reports[..age]);
             let failed =
                 BTreeSet::from_iter(failed.iter().map(|it| format!("{:?}", it.to_string())));
             if !failed.is_empty() {
@@ -192,6 +234,32 @@ mod tests {
             );
         }
         assert_eq!(warnings(&[&failed, &passed], Some(&[NAME])), [""; 0]);
+    }
+
+    #[test]
+    fn an_unfinished_drill_hides_no_result_and_is_hidden_by_no_pass() {
+        let regions = three_regions(&[1, 2, 3]).evaluate().regions;
+        let passed = drill(&[(Kind::Drill.into(), true)]);
+        let failed = drill(&[(Kind::Drill.into(), false)]);
+        let [refused, aborted] = ["refused", "aborted"].map(|reason| {
+            let report = with(drill(&[]), "passed", false.into());
+            with(report, "unfinished", reason.into())
+        });
+        let last = |reports: &[&Value]| {
+            let history = history(reports);
+            let drill = history.last_of(&regions).remove("r2").flatten();
+            let has_refusal = history.refusals_of(&regions).contains_key("r2");
+            (
+                drill.map(|drill| (drill.passed, drill.aborted)),
+                has_refusal,
+            )
+        };
+        assert_eq!(last(&[&refused]), (None, true));
+        assert_eq!(last(&[&passed, &refused]), (Some((true, false)), true));
+        assert_eq!(last(&[&refused, &passed]), (Some((true, false)), false));
+        assert_eq!(last(&[&passed, &aborted]), (Some((false, true)), false));
+        assert_eq!(warnings(&[&refused, &aborted], None), [""; 0]);
+        assert_eq!(warnings(&[&failed, &refused, &aborted], None).len(), 1);
     }
 
     #[test]

@@ -23,7 +23,9 @@ use crate::model::service::ServiceReport;
 use crate::model::topology::{NodeId, RegionName};
 use crate::state::machine::placement::placements;
 use crate::state::machine::version::COMMAND_VERSION;
-use crate::state::query::{AckPolicy, Cluster, GcPause, LastBackups, NodeInfo, Placement, Serving};
+use crate::state::query::{
+    AckPolicy, Cluster, GcPause, LastBackups, NodeInfo, Placement, RegionShare, Serving,
+};
 
 /// All inputs of the cluster status, as seen from one node.
 pub struct StatusInputs {
@@ -51,6 +53,10 @@ pub struct StatusInputs {
     /// Blob counts and sizes, grouped by the nodes that have a replica (`holders`) and by the
     /// replication requirements (`wanted`).
     pub placements: Vec<Placement>,
+    /// The blobs that each data region stores and awaits.
+    pub(crate) shares: BTreeMap<RegionName, RegionShare>,
+    /// The number of lost blobs that only deleted images reference.
+    pub given_up_blobs: u64,
     /// The number of under-replicated blobs.
     pub under_replicated: u64,
     /// The number of blobs that images need and no member has.

@@ -307,6 +307,17 @@ impl StatusInputs {
         })
     }
 
+    /// Warns about the consumers that still have a path after the removal of `region`, but a worse fallback.
+    pub fn fallback_warnings(&self, region: &str) -> Vec<String> {
+        let [before, after] =
+            [Outage::default(), self.outage_of(region)].map(|outage| self.serving_regions(&outage));
+        let when = format!("if a region fails after the removal of {region}");
+        self.warn_by_reach(&when, |consumer| {
+            let fallback = consumer.fallback(&after);
+            (fallback < consumer.fallback(&before).min(consumer.reach(&after))).then_some(fallback)
+        })
+    }
+
     /// Describes the consumers whose last working path leads to `region`. A failed region has none.
     pub fn consumers_cut_off_by(&self, region: &str) -> Option<String> {
         let [before, after] =
@@ -434,6 +445,20 @@ mod tests {
                 .message
                 .contains("cluster b cannot reach any region now")
         );
+    }
+
+    #[test]
+    fn a_removal_warns_about_a_lost_fallback() {
+        let mut inputs = three_regions(&[1, 2, 3]);
+        let paths = [("a", "r1 r3"), ("b", "r1 r2 r3"), ("c", "r3"), ("d", "r1")];
+        inputs.consumers = paths.map(|(name, paths)| consumer(name, paths)).into();
+        assert_eq!(
+            inputs.fallback_warnings("r3"),
+            [
+                "Kubernetes cluster a cannot reach any region if a region fails after the removal of r3; see `roadstead in-use list`"
+            ]
+        );
+        assert!(inputs.fallback_warnings("r2").is_empty());
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Whether a node serves pulls and pushes, and why not.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
@@ -87,6 +87,13 @@ pub(crate) struct ServiceReport {
     /// The registry URLs in the configuration of a witness, which does not serve them.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub witness_urls: Vec<String>,
+    /// For each region, the time before which it has every replica that became due. Release 0.8.0
+    /// reads this report as JSON, and has no use for this field or the next.
+    #[serde(skip)]
+    pub complete_as_of_ms: BTreeMap<String, u64>,
+    /// When this node first counted the pending replicas after it started.
+    #[serde(skip)]
+    pub tracks_replicas_since_ms: Option<u64>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]

@@ -296,6 +296,7 @@ all    PUT    /regions/{name}/remote                 /regions/nowhere/remote
 all    DELETE /regions/{name}/remote                 /regions/nowhere/remote
 all    PUT    /regions/{name}/role                   /regions/nowhere/role
 all    DELETE /regions/{name}/nodes/{node}           /regions/nowhere/nodes/0000000000000001
+all    POST   /regions/{name}/end-wait               /regions/nowhere/end-wait
 all    POST   /regions/{name}/reclaim                /regions/nowhere/reclaim
 all    PUT    /regions/{name}/store                  /regions/nowhere/store
 all    PUT    /regions/{name}/place                  /regions/r1/place
@@ -329,6 +330,10 @@ all    DELETE /maintenance
 login  GET    /drills
 all    POST   /drills
 all    POST   /drills/plan
+all    POST   /drills/attempts
+all    PUT    /drill-schedule
+all    DELETE /drill-schedule
+all    GET    /drill-images
 all    PUT    /drills/{id}                           /drills/d1
 all    DELETE /drills/{id}                           /drills/d1
 all    POST   /drills/{id}/report                    /drills/d1/report
@@ -473,7 +478,9 @@ fn body(method: &str, path: &str) -> Value {
         ("POST", "/api/v1/drills" | "/api/v1/drills/plan") => {
             json!({"scenario": "leader-move", "seconds": 1})
         }
-        ("POST", "/api/v1/drills/d1/report") => json!({
+        ("PUT", "/api/v1/drill-schedule") => json!({"interval_seconds": 3600}),
+        ("POST", "/api/v1/drills/d1/report" | "/api/v1/drills/attempts") => json!({
+            "unfinished": "refused",
             "id": "d1", "scenario": "leader-move", "region": "r1", "began_ms": 0, "seconds": 1, "passed": true,
             "problems": [], "write_outage_ms": 0, "write_outage_limit_ms": 0, "timeline": [], "regions": [],
         }),

@@ -202,7 +202,10 @@ async fn mistakes_change_nothing_and_a_fault_expires_without_its_client() {
         assert_refused(&servers, args, "r3 is a witness and stores no blobs").await;
     }
     let drills = client.json("/api/v1/drills?scenarios=all").await.unwrap();
-    assert_eq!(drills, json!({"running": null, "reports": []}));
+    assert_eq!(drills["running"], Value::Null);
+    for report in drills["reports"].as_array().unwrap() {
+        assert_eq!(report["unfinished"], "refused", "{report}");
+    }
 
     // Only the ends of the link serve clients, so the drill is controlled through the witness's relay.
     let args = format!("drill run broken-link {link} --for 5m --confirm r1 --server {servers}");

@@ -76,7 +76,8 @@ async fn drill_needs_a_login_at_every_server() {
         assert!(output_text(&refused).contains("no valid login"));
     }
     let drills = cluster.client(0).json("/api/v1/drills").await.unwrap();
-    assert_eq!(drills["reports"].as_array().unwrap().len(), 0);
+    assert_eq!(drills["reports"].as_array().unwrap().len(), 1);
+    assert_eq!(drills["reports"][0]["unfinished"], "refused");
 
     assert!(cli("login", &all).status.success());
     let plan = cli("drill plan leader-move", &all);
@@ -111,7 +112,10 @@ async fn plan_and_run_account_for_every_address() {
     let refused = drill("run leader-move", &format!("{cutting},")).await;
     assert_exit(&refused, 2, &format!("a push at {cutting} failed"));
     let drills = cluster.client(0).json("/api/v1/drills").await.unwrap();
-    assert_eq!(drills, serde_json::json!({"running": null, "reports": []}));
+    assert_eq!(drills["running"], Value::Null);
+    let reports = drills["reports"].as_array().unwrap().iter();
+    let outcomes = Vec::from_iter(reports.map(|report| report["unfinished"].as_str()));
+    assert_eq!(outcomes, [Some("refused"); 2]);
 
     let line = format!("run leader-move {} -o json", short_drill());
     let report = expect_success(&drill(&line, "").await);

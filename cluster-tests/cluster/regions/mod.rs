@@ -2,7 +2,10 @@
 
 mod declared;
 mod distant;
+mod drill_images;
+mod drill_schedule;
 mod drills;
+mod first_fill;
 mod lost_blobs;
 mod membership;
 mod membership_churn;

@@ -1,5 +1,6 @@
 //! Blob placement between regions: replicas, on-demand fetches, repair and scrubbing.
 
+mod all_regions;
 mod crowds;
 mod delta;
 mod lazy_fetch;
@@ -9,6 +10,7 @@ mod repair;
 pub mod replicas;
 mod residency;
 mod scrub;
+mod shares;
 mod slow_link;
 mod sparse;
 mod under_replicated;

@@ -314,6 +314,14 @@ alerts:
       summary: Blobs are under-replicated
       description: Run `roadstead status` to see how many blobs are affected and how long replication will take.
       runbook: docs/reference/conditions.md#under_replicated
+  - alert: RoadsteadRegionBehind
+    expr: roadstead_condition{code="region_behind"} > 0
+    for: 15m
+    labels: {severity: warning, code: region_behind}
+    annotations:
+      summary: This region has lacked a replica for more than 30 minutes
+      description: The region needs other regions to serve some images. Run `roadstead status`, and read the columns STORED and BEHIND.
+      runbook: docs/reference/conditions.md#region_behind
   - alert: RoadsteadDiskFull
     expr: sum without (severity, code) (roadstead_condition{code=~"disk_low|disk_nearly_full|disk_full"}) > 0
     for: 10m
@@ -458,6 +466,14 @@ alerts:
       summary: The last successful backup is more than two days old
       description: Check the output of the scheduled `roadstead backup create`. `roadstead backup list LOCATION` shows the existing restore points.
       runbook: docs/reference/conditions.md#backup_old
+  - alert: RoadsteadDrillOverdue
+    expr: roadstead_drill_overdue > 0
+    for: 5m
+    labels: {severity: warning, code: drill_overdue}
+    annotations:
+      summary: The scheduled drill of region {{ $labels.to }} is overdue
+      description: Look for refused drills in `roadstead drill history`, and read the output of the scheduled job.
+      runbook: docs/reference/conditions.md#drill_overdue
   - alert: RoadsteadNoTolerance
     expr: roadstead_condition{code="no_tolerance"} > 0
     for: 10m

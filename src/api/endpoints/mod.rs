@@ -3,6 +3,7 @@
 mod accounts;
 mod backup;
 mod configuration;
+mod drill_images;
 mod drills;
 mod images;
 mod in_use;
@@ -17,6 +18,7 @@ mod transfers;
 pub(crate) use accounts::*;
 pub(crate) use backup::*;
 pub(crate) use configuration::*;
+pub(crate) use drill_images::*;
 pub(crate) use drills::*;
 pub(crate) use images::*;
 pub(crate) use in_use::*;

@@ -5,7 +5,7 @@ use crate::api::types::{
     Cancelled, DrainRequest, JoinInvitation, JoinTokenRequest, PlaceRequest, Placed, PreferLeader,
     PreferredLeader, PrefixReclaimed, ReclaimQuery, RegionChanged, RegionMember, Regions,
     RegistryAddresses, Removal, RemovalPreviewQuery, RemovalQuery, Replacement, RoleRequest,
-    StoreQuery, StoreRequest,
+    StoreQuery, StoreRequest, WaitEnded,
 };
 use crate::model::endpoint::{Access, Parameter, endpoints};
 
@@ -44,6 +44,13 @@ endpoints! {
         access: Access::GlobalAdmin("region-add-cancel"),
         path: { name: NEW_REGION },
         response: Cancelled,
+    }
+    EndWait: POST "/api/v1/regions/{name}/end-wait" {
+        summary: "Let a new region pass its health checks before its first fill is complete",
+        access: Access::GlobalAdmin("region-end-wait"),
+        path: { name: REGION },
+        response: WaitEnded,
+        errors: [404],
     }
 
     DrainRegion: POST "/api/v1/regions/{name}/drain" {

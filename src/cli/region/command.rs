@@ -13,7 +13,7 @@ use crate::api::types::{ReclaimQuery, RoleRequest};
 use crate::cli::output;
 use crate::cli::output::Format;
 use crate::cli::region::tolerance::show_change;
-use crate::cli::region::{add, list, location, move_blobs, prefer, remove, replace};
+use crate::cli::region::{add, end_wait, list, location, move_blobs, prefer, remove, replace};
 use crate::client::{Client, Failure};
 use crate::model::topology::{NodeId, RegionName, Role};
 
@@ -60,6 +60,16 @@ pub enum Command {
         /// Skip the prompt that a terminal gets for a region that awaits its replacement
         #[arg(long)]
         yes: bool,
+    },
+    /// Let a new region pass its health checks before its first fill is complete
+    ///
+    /// A new region fails the load balancer's health checks until it has the running and the recently used
+    /// images. After this command, it gets clients immediately, and fetches the blobs that it lacks from other
+    /// regions when they are pulled.
+    #[command(after_help = "Examples:\n  roadstead region end-wait r4")]
+    EndWait {
+        /// Region name
+        region: RegionName,
     },
     /// Drain a region
     ///
@@ -180,6 +190,7 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             show_change(&changed, &headline, next_step, format)
         }
         Command::CancelAdd { region, yes } => add::cancel(&region, yes, &client, format).await,
+        Command::EndWait { region } => end_wait::run(&region, &client, format).await,
         Command::Drain {
             region,
             grace,

@@ -3,6 +3,7 @@
 
 mod add;
 mod command;
+mod end_wait;
 mod list;
 mod location;
 mod move_blobs;

@@ -15,13 +15,16 @@ impl StatusInputs {
         }
         self.check_quorum(&mut all);
         self.check_members(regions, &mut all);
+        self.check_first_fills(&mut all);
         self.check_declared(&mut all);
         let urls = self.published_urls();
         all.extend(self.drills.failures(&Subjects { regions, urls }));
+        all.extend(self.drills.overdue());
         self.check_network(regions, &mut all);
         self.check_addresses(&mut all);
         self.check_buckets(regions, &mut all);
         self.check_replication(regions, &mut all);
+        self.check_behind(regions, &mut all);
         self.check_expiries(&mut all);
         self.check_settings(&mut all);
         all.extend(self.stored_conditions.iter().cloned());

@@ -3,10 +3,12 @@
 //! A broken guarantee is a failure. A condition that is expected to clear by itself, or that will
 //! break a guarantee only later, is a warning.
 
+mod behind;
 mod buckets;
 mod certificates;
 mod declared;
 mod disks;
+mod first_fill;
 mod learners;
 mod list;
 mod members;

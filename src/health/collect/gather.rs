@@ -39,6 +39,7 @@ pub(crate) async fn report(sources: &Sources, is_for_admin: bool) -> io::Result<
         expiries: inputs.all_expiries(),
         tolerance_caveats: inputs.tolerance_caveats(&status),
         last_drills: inputs.drills.last_of(&status.regions),
+        refused_drills: inputs.drills.refusals_of(&status.regions),
         status,
         metadata_logs: logs::of_nodes(&inputs.nodes, &inputs.statuses),
         remote_regions: sources.metadata.view().remote_regions()?,
@@ -132,7 +133,7 @@ pub(super) async fn observe(
         awaited: view.awaited_nodes()?,
         survivors: view.awaited_survivors()?,
         waiting_nodes,
-        drills: DrillHistory::read(&view.drills()?),
+        drills: DrillHistory::read(&view.drills()?).with_overdue(view.overdue_drills(now_ms)?),
         expiries: scan
             .map(|it| it.shared_expiries.clone())
             .unwrap_or_default(),
@@ -147,6 +148,8 @@ pub(super) async fn observe(
             hash: hex::encode(hash),
         },
         placements: lost.placements(&view)?,
+        shares: view.region_shares()?,
+        given_up_blobs: lost.given_up,
         under_replicated: view.under_replicated()?.saturating_sub(lost.given_up),
         placement_rules: view.copy_rules()?,
         under_replicated_pushes: view.unmet_pushes(MAX_UNDER_REPLICATED_PUSHES)?.len() as u64,

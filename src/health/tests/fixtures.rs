@@ -87,6 +87,8 @@ pub fn three_regions(reachable: &[u64]) -> StatusInputs {
         stores: BTreeMap::new(),
         placements: vec![placement(&[1, 2, 3], 9, 900)],
         under_replicated: 0,
+        shares: BTreeMap::new(),
+        given_up_blobs: 0,
         lost_blobs: 0,
         awaited_blobs: 0,
         returning: Default::default(),

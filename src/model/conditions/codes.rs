@@ -208,6 +208,13 @@ codes! {
          lists the images.",
         "operate/troubleshooting.md#blobs-are-under-replicated",
     );
+    REGION_BEHIND = Code::warning("region_behind").described(
+        "A region has lacked a replica that its policies require for more than 15 minutes. It \
+         fetches such a blob from another region on a pull, which fails if it is partitioned.",
+        "Wait if `STORED` rises in `roadstead status`. Otherwise, check the region's free space \
+         and its links to the other regions.",
+        "operate/monitoring.md#replication-lag",
+    );
 }
 
 "Nodes" {
@@ -378,6 +385,13 @@ codes! {
         "Read the report with `roadstead drill report`, correct the cause, and repeat the drill.",
         "operate/failover-drills.md#results-and-reports",
     );
+    DRILL_OVERDUE = Code::warning("drill_overdue").described(
+        "Drills run on a schedule, but a region has not completed one in its turn or in the run \
+         after it. A cluster without a schedule does not report this.",
+        "Look for refused drills in `roadstead drill history`, and read the output of the scheduled \
+         job. If you have removed that job, run `roadstead drill unschedule`.",
+        "operate/failover-drills.md#overdue-drills",
+    );
     BACKUP_OLD = Code::warning("backup_old").described(
         "The last successful backup is more than two days old. A cluster that has never made a \
          backup does not report this.",
@@ -442,6 +456,12 @@ codes! {
         "Choose the profile that the message names, or make the distant region a learner.",
         "operate/troubleshooting.md#pushes-are-slow-or-the-leader-changes-often",
     );
+    FIRST_FILL = Code::notice("first_fill").described(
+        "A new region is fetching the running and the recently used images. Until it has them, it \
+         fails the load balancer's health checks, unless no other region can serve.",
+        "Wait until the region has them, or end the wait with `roadstead region end-wait`.",
+        "operate/regions.md#first-fill",
+    );
     LEARNER_DISTANT = Code::warning("learner_distant").described(
         "A learner is so far from the leader that it delays every write.",
         "Run `roadstead region remote` for it.",
@@ -470,6 +490,12 @@ codes! {
         "A blob volume is running out of space.",
         "Expand the volume, or free space. `roadstead gc plan` shows what uses it.",
         "operate/troubleshooting.md#pushes-fail-with-507-disk-full",
+    );
+    DISK_TOO_SMALL = Code::warning("disk_too_small").described(
+        "The blobs that a region has yet to receive do not fit on its blob volume. The region \
+         fetches the missing ones from other regions when they are pulled.",
+        "Expand the volume, or limit the region's blobs with the `regions` or `copies` policy.",
+        "administer/geo-replication.md#replica-count",
     );
     METADATA_VOLUME_LOW = Code::warning("metadata_volume_low").described(
         "A metadata volume has less than 20% and less than 10 GiB free.",

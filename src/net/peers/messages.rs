@@ -81,6 +81,7 @@ same_fields!(ServiceReport, pb::ServiceReport:
     expiries, logins_need_quorum, halt, has_lease, serves_pulls, is_stuck, unconnectable,
     is_repair_routine, verdict, declared, blob_volume_fault, metadata_volume_fault,
     reached_addresses, is_exempt_from_address_checks, unexplained_errors, witness_urls,
+    complete_as_of_ms, tracks_replicas_since_ms,
 );
 same_variants!(ExpiryKind, pb::ExpiryKind: Account, Secret, Grant, Certificate, Authority, Exception; else Secret);
 same_fields!(Expiry, pb::Expiry: kind, subject, expires_at_ms, remedy, is_personal);

@@ -74,6 +74,9 @@ tables! {
     /// A drill report, as JSON inside the record.
     pub(crate) DRILLS = b'D', drill(index: u64) -> Proto<pb::DrillRecord>;
 
+    /// The interval of scheduled drills, and since when each region waits for one. From version 19.
+    pub(crate) DRILL_SCHEDULE = 0x8d -> Proto<pb::DrillScheduleRecord>;
+
     // Members
 
     /// A node's region, address, role, boot and progress.

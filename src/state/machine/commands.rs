@@ -161,6 +161,8 @@ impl Apply<'_> {
             Body::ExpireUntagged(expire) => self.expire_untagged(expire),
             Body::StartMaintenance(start) => self.start_maintenance(start),
             Body::EndMaintenance(end) => self.end_maintenance(end),
+            Body::RecordDrillAttempt(record) => self.record_drill_attempt(record),
+            Body::ScheduleDrills(schedule) => self.schedule_drills(schedule),
             Body::PlaceRegion(place) => self.set_region_location(place),
             Body::Pulled(pulled) => self.record_pulls(pulled),
             Body::CollectPulls(collect) => self.collect_pulls(collect),

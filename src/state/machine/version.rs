@@ -8,6 +8,7 @@
 //! state machine replay old log entries with their original results, and let offline commands read
 //! old state. No other code needs them.
 
+use crate::model::policy::ALL_COPIES;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
@@ -134,6 +135,24 @@ fn sets_groups_separator(body: &Body) -> bool {
     }
 }
 
+/// Returns whether `body` stores a policy with `copies=all`.
+fn sets_all_copies(body: &Body) -> bool {
+    let has_all = |set: Option<&pb::PolicyRecord>| {
+        set.is_some_and(|record| record.copies == Some(ALL_COPIES))
+    };
+    match body {
+        Body::SetPolicy(change) => has_all(change.set.as_ref()),
+        Body::SetNetworks(change) => has_all(change.set.as_ref()),
+        Body::ChangeDelegatedPolicy(change) => has_all(change.set.as_ref()),
+        Body::ApplyConfiguration(apply) => apply.steps.iter().any(|step| match &step.body {
+            Some(Step::ReplacePolicy(change)) => has_all(change.set.as_ref()),
+            Some(Step::SetNetworks(change)) => has_all(change.set.as_ref()),
+            _ => false,
+        }),
+        _ => false,
+    }
+}
+
 /// Returns whether `body` sets or removes a network rule.
 pub(crate) fn sets_networks(body: &Body) -> bool {
     match body {
@@ -156,8 +175,10 @@ pub fn of_command(body: &Body) -> u32 {
     match body {
         Body::RaiseVersion(raise) => raise.to,
         body if sets_groups_separator(body) => VERSION_WITH_SAFE_DEFAULTS,
+        body if sets_all_copies(body) => VERSION_WITH_SAFE_DEFAULTS,
         Body::RecordFailureDomain(_) => VERSION_WITH_SAFE_DEFAULTS,
         Body::NoteSighting(_) => VERSION_WITH_SAFE_DEFAULTS,
+        Body::RecordDrillAttempt(_) | Body::ScheduleDrills(_) => VERSION_WITH_SAFE_DEFAULTS,
         Body::PutUpstream(put) if has_default_login(put) => VERSION_WITH_SAFE_DEFAULTS,
         Body::ApplyConfiguration(apply)
             if apply.steps.iter().any(

@@ -325,6 +325,8 @@ metrics! {
     region_bytes: Family<RegionBytes, Counter> = "Blob bytes transferred between regions, by kind of transfer";
     region_saved_bytes: Family<RegionBytes, Counter> = "Blob bytes that deltas saved in the transfers that this node started, by kind of transfer";
     delta_transfers: Family<DeltaResult, Counter> = "Number of blob transfers for which a delta was tried, by result";
+    region_stored_ratio: Family<Region, Gauge<f64, AtomicU64>> = "Share of the registry's blob bytes that the target region stores as replicas, whatever the policy";
+    region_behind_seconds: Family<Region, Gauge> = "Age of the oldest replica that the target region still lacks, in seconds";
     blobs_short: Gauge = "Number of referenced blobs that are under-replicated";
     quotas_nearly_full: Gauge = "Number of prefixes that use at least 85% of a quota";
     unmet_pushes: Gauge = "Number of pushes that were accepted with fewer regions than required and are still under-replicated";
@@ -370,6 +372,7 @@ metrics! {
     certificate_expires_timestamp_seconds: Gauge = "Unix time at which this node's peer certificate expires, or 0 if it has none";
     // A family without labels, so that a node without client TLS exports no series.
     registry_certificate_expires_timestamp_seconds: Family<Vec<(String, String)>, Gauge> = "Unix time at which the certificate that this node presents to clients expires";
+    drill_overdue: Family<Region, Gauge> = "Whether the scheduled drill of the region is overdue (1) or not (0)";
     drill_last_passed_timestamp_seconds: Gauge = "Unix time of the last successful drill, or 0 if there is none";
 
     token_issuers_unreachable: Gauge = "Number of CI token issuers whose keys this node cannot fetch";

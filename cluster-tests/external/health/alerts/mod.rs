@@ -290,6 +290,27 @@ const SLOW_WARNINGS: [(&str, &[&str]); 14] = [
     ("BackupOld", &["backup_old"]),
 ];
 
+/// Region r4 is behind for 40 minutes, and r5 for only ten.
+const BEHIND_RULE_TEST: &str = r#"
+rule_files: [rules.yaml]
+tests:
+- interval: 1m
+  input_series:
+  - {series: 'roadstead_condition{instance="r4",code="region_behind",severity="warning"}', values: 1x40 0x10}
+  - {series: 'roadstead_condition{instance="r5",code="region_behind",severity="warning"}', values: 1x10 0x40}
+  promql_expr_test:
+  - expr: max_over_time(ALERTS{alertstate="firing"}[45m])
+    eval_time: 45m
+    exp_samples:
+    - {labels: '{alertname="RoadsteadRegionBehind",alertstate="firing",severity="warning",instance="r4",code="region_behind"}', value: 1}
+  - {expr: ALERTS, eval_time: 45m, exp_samples: []}
+"#;
+
+#[test]
+fn a_region_that_stays_behind_raises_one_warning() {
+    check_rules(BEHIND_RULE_TEST);
+}
+
 #[test]
 fn slow_warnings_fire_for_a_lasting_condition_and_end_with_it() {
     let mut tests = String::new();
@@ -382,6 +403,31 @@ tests:
 #[test]
 fn the_registry_certificate_alert_fires_a_week_before_expiry_and_clears_on_renewal() {
     check_rules(REGISTRY_CERTIFICATE_RULE_TEST);
+}
+
+/// The drill of r2 is overdue for 30 minutes. The other cluster has no schedule.
+const DRILL_RULE_TEST: &str = r#"
+rule_files: [rules.yaml]
+tests:
+- interval: 1m
+  input_series:
+  - {series: 'roadstead_drill_overdue{instance="a",to="r1"}', values: 0x40}
+  - {series: 'roadstead_drill_overdue{instance="a",to="r2"}', values: 0x2 1x30 0x6}
+  - {series: 'roadstead_condition{instance="a",code="drill_overdue",severity="warning"}', values: 0x2 1x30 0x6}
+  - {series: 'roadstead_drill_overdue{instance="unscheduled",to="r1"}', values: 0x40}
+  - {series: 'roadstead_drill_last_passed_timestamp_seconds{instance="unscheduled"}', values: 0x40}
+  promql_expr_test:
+  - {expr: ALERTS, eval_time: 2m, exp_samples: []}
+  - expr: ALERTS{alertstate="firing"}
+    eval_time: 30m
+    exp_samples:
+    - {labels: 'ALERTS{alertname="RoadsteadDrillOverdue",code="drill_overdue",alertstate="firing",severity="warning",instance="a",to="r2"}', value: 1}
+  - {expr: ALERTS, eval_time: 37m, exp_samples: []}
+"#;
+
+#[test]
+fn an_overdue_drill_raises_an_alert_that_names_its_region() {
+    check_rules(DRILL_RULE_TEST);
 }
 
 const IN_USE_RULE_TEST: &str = r#"

@@ -9,7 +9,7 @@ use crate::api::admin::regions::node::member_node;
 use crate::api::admin::regions::tolerance::tolerance;
 use crate::api::endpoints::{SetRemote, UnsetRemote};
 use crate::api::types::RegionChanged;
-use crate::model::policy::Prefix;
+use crate::model::policy::{Prefix, required_copies};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::topology::Role;
@@ -100,7 +100,8 @@ fn changed(api: &Api, region: String, before: usize) -> ApiResult<RegionChanged>
     );
     (tolerance.data_regions.before, tolerance.data_regions.after) = (before as u64, after as u64);
     let policy = view.policy(&Prefix::All)?;
-    if after < before && after < policy.copies.value.max(policy.ack.value) as usize {
+    let required = required_copies(policy.copies.value).max(policy.ack.value);
+    if after < before && after < required as usize {
         tolerance.warnings.push(format!(
             "only {after} region(s) store replicas now, so a push needs {} and each blob has at \
              most {after}",

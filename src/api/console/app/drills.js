@@ -69,6 +69,11 @@ function Plan({ regions }) {
 }
 
 function Report({ report }) {
+  if (report.unfinished) {
+    return html`<details><summary>✕ ${report.unfinished}: ${report.scenario} of ${target(report)}, <${Time} at=${report.began_ms} /></summary>
+      ${report.problems.map(problem => html`<p class="warning">${problem}</p>`)}
+      <${Command} text=${sh`roadstead drill report ${report.id} --as markdown`}>Export the report:<//></details>`;
+  }
   const columns = [['Region', row => row.region], ['Pushes', row => row.pushes, 'number'], ['Failed pushes', row => row.failed_pushes, 'number'],
     ['Longest outage', row => seconds(row.longest_outage_ms), 'number'], ['Pulls', row => row.pulls, 'number'],
     ['Failed pulls', row => row.failed_pulls, 'number'], ['Lost pushes', row => row.lost_pushes, 'number']];

@@ -34,23 +34,28 @@ function fullest(regions) {
   return first ? `${first.name}: ${Math.round(100 * first.used)}% used, ${bytes(first.free)} free` : 'Unknown';
 }
 
-/** @param {Status['last_drills']} drills */
-function drillLines(drills) {
+/**
+ * @param {Status['last_drills']} drills
+ * @param {Status['refused_drills']} refusals
+ */
+function drillLines(drills, refusals) {
   const never = Object.keys(drills).filter(name => !drills[name]);
-  return html`${Object.entries(drills).map(([name, drill]) => drill && html`
-    <div><a href="#/drills">${name}</a>: ${drill.scenario} ${drill.passed ? 'passed' : 'failed'}${
+  return html`${Object.entries(refusals ?? {}).map(([name, drill]) => html`
+    <div><a href="#/drills">${name}</a>: ${drill.scenario} refused, <${Time} at=${drill.began_ms} /></div>`)}
+    ${Object.entries(drills).map(([name, drill]) => drill && html`
+    <div><a href="#/drills">${name}</a>: ${drill.scenario} ${drill.passed ? 'passed' : drill.aborted ? 'aborted' : 'failed'}${
       drill.checks_not_tested > 0 && ` (${counted(drill.checks_not_tested, 'check')} not tested)`}, <${Time} at=${drill.began_ms} /></div>`)}
     ${never.length > 0 && html`<div>${list(never)}: never</div>`}`;
 }
 
 /** @param {{ status: Status, isAdmin: boolean }} props */
-export function Outlook({ status: { regions, expiries, last_backup_ms: backup, last_drills: drills }, isAdmin }) {
+export function Outlook({ status: { regions, expiries, last_backup_ms: backup, last_drills: drills, refused_drills: refusals }, isAdmin }) {
   const reports = useLive(isAdmin && '/in-use', COVERAGE_INTERVAL_MS);
   return html`<dl class="facts outlook">
     <div><dt>About to expire</dt><dd>${!expiries ? 'Unknown' : expiries.length ? `${counted(expiries.length, 'item')}; see the warnings`
       : isAdmin ? 'Nothing' : 'No certificate'}</dd></div>
     <div><dt>Last backup</dt><dd>${backup ? html`<${Time} at=${backup} />` : 'Never'}</dd></div>
     <div><dt>Fullest disk</dt><dd>${fullest(regions)}</dd></div>
-    <div><dt>Last drill</dt><dd>${drills ? drillLines(drills) : 'Unknown'}</dd></div>
+    <div><dt>Last drill</dt><dd>${drills ? drillLines(drills, refusals) : 'Unknown'}</dd></div>
     ${isAdmin && html`<div><dt>Coverage if a registry fails</dt><dd><${Answer} of=${reports} what="coverage">${coverageLines}<//></dd></div>`}</dl>`;
 }

@@ -3,6 +3,7 @@
 mod awaited;
 pub(super) mod buckets;
 pub(super) mod cluster;
+pub(crate) mod drills;
 pub(super) mod failover;
 mod failure_domains;
 pub(crate) mod joining;
