@@ -275,6 +275,12 @@ export type CopiedImage = {
   warnings: Array<string>;
 };
 
+export type CopiesLimit = {
+  copies: number;
+  prefix: string;
+  regions: number;
+};
+
 export type Coverage = {
   bootstrap: Array<CoverageGap>;
   covered: number;
@@ -349,7 +355,7 @@ export type DrillCheck = {
   what: string;
 };
 
-export type DrillCheckKind = "pushes" | "pulls" | "current-pulls" | "new-pulls" | "push-failover" | "pull-failover" | "link-reported" | "forwarded-push" | "large-push" | "small-requests" | "stall-reported" | "push-health" | "push-delay" | "recovery" | "drill";
+export type DrillCheckKind = "pushes" | "pulls" | "current-pulls" | "new-pulls" | "push-failover" | "pull-failover" | "link-reported" | "forwarded-push" | "large-push" | "small-requests" | "stall-reported" | "push-health" | "push-delay" | "recovery" | "images" | "drill";
 
 export type DrillCheckResult = {
   kind: DrillCheckKind;
@@ -368,6 +374,43 @@ export type DrillCheckSubject = {
 export type DrillEvent = {
   at_ms: number;
   what: string;
+};
+
+export type DrillImage = {
+  blobs: Array<string>;
+  digest: string;
+  manifests: Array<string>;
+  reference: string;
+  repository: string;
+};
+
+export type DrillImageChecks = {
+  already_broken: number;
+  failed: number;
+  failures: Array<DrillImageFailure>;
+  not_tested: number;
+  omitted_failures: number;
+  pulled: number;
+  selected: number;
+  source: DrillImageSource;
+  total: number;
+};
+
+export type DrillImageFailure = {
+  addresses: Array<string>;
+  digest: string;
+  error: string;
+  image: string;
+  is_already_broken: boolean;
+};
+
+export type DrillImageSource = "in-use" | "recently-pulled";
+
+export type DrillImages = {
+  images: Array<DrillImage>;
+  is_supported: boolean;
+  source: DrillImageSource;
+  total: number;
 };
 
 export type DrillPlan = {
@@ -390,14 +433,19 @@ export type DrillRegion = {
 };
 
 export type DrillReport = {
+  account?: string | null;
   began_ms: number;
   bytes_per_second?: number | null;
   checks?: Array<DrillCheck>;
   client_version?: string | null;
+  cluster?: string | null;
+  cluster_id?: string | null;
   id: string;
+  images?: DrillImageChecks | null;
   not_tested?: Array<UntestedCheck>;
   passed: boolean;
   peer_region?: string | null;
+  preconditions?: Array<DrillCheck>;
   problems: Array<string>;
   region: string;
   regions: Array<DrillRegion>;
@@ -405,9 +453,15 @@ export type DrillReport = {
   scenario: Scenario;
   seconds: number;
   timeline: Array<DrillEvent>;
+  unfinished?: DrillUnfinished | null;
   unmeasured_regions?: Array<string>;
   write_outage_limit_ms: number;
   write_outage_ms: number;
+};
+
+export type DrillSchedule = {
+  interval_seconds: number;
+  overdue_at_ms: Record<string, number>;
 };
 
 export type DrillStarted = {
@@ -420,9 +474,12 @@ export type DrillStarted = {
   seconds: number;
 };
 
+export type DrillUnfinished = "refused" | "aborted";
+
 export type Drills = {
   reports: Array<DrillReport>;
   running: Maintenance | null;
+  schedule?: DrillSchedule | null;
 };
 
 export type Emptied = {
@@ -454,6 +511,13 @@ export type Event = {
   subject?: string | null;
   target?: string;
   who: string;
+};
+
+export type ExpectedFill = {
+  bytes: number;
+  limits: Array<CopiesLimit>;
+  supports_all: boolean;
+  total_bytes: number;
 };
 
 export type Expired = {
@@ -715,11 +779,13 @@ export type Jobs = {
 
 export type JoinInvitation = {
   data_regions: FromTo;
+  expected_fill: ExpectedFill | null;
   expires_at_ms: number | null;
   failure_tolerance: FromTo;
   is_listed: boolean;
   is_role_open: boolean;
   join: Array<string>;
+  needs_own_certificate: boolean;
   quorum: FromTo;
   raft_profile: string;
   region: string;
@@ -731,6 +797,7 @@ export type JoinInvitation = {
 };
 
 export type LastDrill = {
+  aborted: boolean;
   began_ms: number;
   checks_not_tested: number;
   id: string;
@@ -1300,6 +1367,9 @@ export type Regions = {
 };
 
 export type RegistryAddresses = {
+  cluster_id: string;
+  is_current: boolean;
+  regions: Record<string, Array<string>>;
   unreachable: Array<string>;
   urls: Array<string>;
 };
@@ -1331,6 +1401,7 @@ export type Removal = {
   disk_total: number | null;
   drain: Drain | null;
   failure_tolerance: FromTo;
+  first_fill?: FirstFill | null;
   in_bucket: boolean;
   lag: number;
   leads: boolean;
@@ -1351,6 +1422,7 @@ export type Removal = {
   round_trip_ms: number | null;
   round_trips_ms: Record<string, number>;
   scrub?: ScrubState | null;
+  share?: Share | null;
   sole_copies: number;
   state: State;
   version: string;
@@ -1770,6 +1842,7 @@ export type Status = {
   pulls: Availability | null;
   pushes: Availability | null;
   reasons: Array<string>;
+  refused_drills?: Record<string, LastDrill>;
   region: string | null;
   regions: Array<Region>;
   remote_regions: Record<string, number>;
@@ -1964,6 +2037,7 @@ export type Upgrade = {
   changes: Array<string>;
   cluster_version: number;
   nodes: Array<NodeRelease>;
+  notes: Array<string>;
   obstacles: Array<string>;
 };
 
@@ -2109,6 +2183,11 @@ export type VolumeUse = {
 };
 
 export type VulnerabilityStatus = "affected" | "truncated" | "scan_failed" | "not_scanned";
+
+export type WaitEnded = {
+  region: string;
+  was_waiting: boolean;
+};
 
 export type Webhook = {
   events: Array<string>;
