@@ -4,7 +4,7 @@
 //! scrubs, which check the integrity of stored blobs.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 use std::time::Duration;
 
@@ -99,19 +99,23 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
     let is_replicated = |report: &StatusReport| {
         report.status.under_replicated_blobs == 0 && !has(report, codes::POLICY_APPLYING)
     };
-    let is_ready = |report: &StatusReport| {
+    let mut fills = FirstFills::default();
+    let is_ready = |report: &StatusReport, fills: &FirstFills| {
         let status = &report.status;
         status.healthy
             && is_replicated(report)
-            && first_fills(report).is_none()
+            && fills.describe(report).is_none()
             && Some(regions_up(status)) >= args.regions
     };
     let mut progress = Progress::new("waiting");
     let (mut previous, mut may_warn) = (None, format == Format::Table);
     let report = loop {
         let result = fetch_status(&client, deadline).await;
+        if let Ok(report) = &result {
+            fills.update(report);
+        }
         match result {
-            Ok(report) if is_ready(&report) => break Ok(report),
+            Ok(report) if is_ready(&report, &fills) => break Ok(report),
             _ if Instant::now() + POLL_INTERVAL < deadline => {
                 if let Err(failure) = &result
                     && failure.is_refused()
@@ -123,8 +127,8 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
                     ));
                 }
                 previous = result.ok();
-                match previous.as_ref().and_then(first_fills) {
-                    Some(fills) if format == Format::Table => progress.update(&fills),
+                match previous.as_ref().and_then(|report| fills.describe(report)) {
+                    Some(text) if format == Format::Table => progress.update(&text),
                     _ => progress.finish(),
                 }
                 tokio::time::sleep(POLL_INTERVAL).await
@@ -137,11 +141,11 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
     let report = report?;
     format.show(&report, render_report)?;
     let status = &report.status;
-    if is_ready(&report) {
+    if is_ready(&report, &fills) {
         return Ok(());
     }
     let timeout = args.timeout;
-    let fills = first_fills(&report).filter(|_| status.healthy);
+    let fills = fills.describe(&report).filter(|_| status.healthy);
     Err(if let Some(fills) = fills {
         Failure::other(
             format!("timed out after {timeout:?} during the {fills}"),
@@ -171,21 +175,38 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
     })
 }
 
-/// Describes the progress of the new regions that wait for their first fill, if there are any.
-fn first_fills(report: &StatusReport) -> Option<String> {
-    let fills = report.status.regions.iter().filter_map(|region| {
-        let fill = region.first_fill.as_ref()?;
-        Some(format!(
-            "{} ({} of {} images)",
-            region.name, fill.done_images, fill.total_images
-        ))
-    });
-    let fills = Vec::from_iter(fills);
-    if fills.is_empty() {
-        // A node of release 0.8.0 passes on the condition, but not the progress.
-        return has(report, codes::FIRST_FILL).then(|| "first fill of a new region".to_owned());
+/// The new regions that a wait has seen in their first fill, and that have not reported its end.
+#[derive(Default)]
+struct FirstFills(BTreeSet<String>);
+
+impl FirstFills {
+    fn update(&mut self, report: &StatusReport) {
+        // Only the region itself reports its fill, and a busy link can make it miss a request.
+        let is_filling = |region: &&Region| {
+            let is_silent = region.active_node_state() == State::Unreachable;
+            region.first_fill.is_some() || is_silent && self.0.contains(&region.name)
+        };
+        let filling = report.status.regions.iter().filter(is_filling);
+        self.0 = filling.map(|region| region.name.clone()).collect();
     }
-    Some(format!("first fill of {}", fills.join(", ")))
+
+    /// Describes the progress of the fills, if there are any.
+    fn describe(&self, report: &StatusReport) -> Option<String> {
+        let regions = report.status.regions.iter();
+        let filling = regions.filter(|region| self.0.contains(&region.name));
+        let fills = Vec::from_iter(filling.map(|region| match &region.first_fill {
+            Some(fill) => format!(
+                "{} ({} of {} images)",
+                region.name, fill.done_images, fill.total_images
+            ),
+            None => format!("{} (unreachable)", region.name),
+        }));
+        if fills.is_empty() {
+            // A node of release 0.8.0 passes on the condition, but not the progress.
+            return has(report, codes::FIRST_FILL).then(|| "first fill of a new region".to_owned());
+        }
+        Some(format!("first fill of {}", fills.join(", ")))
+    }
 }
 
 fn has(report: &StatusReport, code: Code) -> bool {
@@ -678,6 +699,11 @@ mod tests {
     #[test]
     fn shows_and_awaits_the_first_fill() {
         let mut report = report(&status(true));
+        let mut fills = FirstFills::default();
+        let mut first_fills = |report: &StatusReport| {
+            fills.update(report);
+            fills.describe(report)
+        };
         assert_eq!(first_fills(&report), None);
         report.conditions = Some(vec![codes::FIRST_FILL.of_cluster("filling")]);
         assert_eq!(first_fills(&report).unwrap(), "first fill of a new region");
@@ -690,6 +716,15 @@ mod tests {
             "first fill of r2 (12 of 100 images)"
         );
         assert_eq!(state(&report.status.regions[1]), "up, filling 12/100");
+
+        report.conditions = None;
+        report.status.regions[1] = region("r2", State::Unreachable);
+        assert_eq!(
+            first_fills(&report).unwrap(),
+            "first fill of r2 (unreachable)"
+        );
+        report.status.regions[1] = region("r2", State::Up);
+        assert_eq!(first_fills(&report), None);
     }
 
     #[test]
