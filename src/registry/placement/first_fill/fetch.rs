@@ -111,8 +111,7 @@ impl FirstFill {
     pub async fn fetch_set(self: Arc<Self>) {
         let mut failures = 0u32;
         loop {
-            let priority = self.initial_priority.locked().take();
-            let priority = priority.unwrap_or_else(|| self.repairer.prioritize_first_fill());
+            *self.priority.locked() = Some(self.repairer.prioritize_first_fill());
             if let Err(error) = self.run_pass().boxed().await {
                 tracing::info!(
                     error = error.with_cause(),
@@ -121,7 +120,7 @@ impl FirstFill {
                 self.update(|progress| progress.problem = describe_failure(&error).to_owned());
                 failures = failures.saturating_add(1);
             }
-            drop(priority);
+            *self.priority.locked() = None;
             if !self.is_waiting() {
                 return;
             }

@@ -17,8 +17,8 @@ use crate::util::locks::Locked;
 pub(crate) struct FirstFill {
     pub(super) node: Arc<LocalNode>,
     pub(super) repairer: Arc<Repairer>,
-    /// Keeps other transfers from filling the link before the first pass, which takes it over.
-    pub(super) initial_priority: Mutex<Option<FirstFillPriority>>,
+    /// Makes other transfers yield. Held from the start and during each pass, until the wait ends.
+    pub(super) priority: Mutex<Option<FirstFillPriority>>,
     /// `None` unless the node waits.
     progress: Mutex<Option<pb::FirstFill>>,
     /// Held while the record changes.
@@ -32,7 +32,7 @@ impl FirstFill {
         Ok(Arc::new(FirstFill {
             node: node.clone(),
             repairer: repairer.clone(),
-            initial_priority: Mutex::new(is_waiting.then(|| repairer.prioritize_first_fill())),
+            priority: Mutex::new(is_waiting.then(|| repairer.prioritize_first_fill())),
             progress: Mutex::new(is_waiting.then(pb::FirstFill::default)),
             record_lock: Default::default(),
         }))
@@ -79,6 +79,7 @@ impl FirstFill {
         }
         record::delete(&self.node.metadata).await?;
         *self.progress.locked() = None;
+        *self.priority.locked() = None;
         tracing::info!(reason, "this node no longer waits for its first fill");
         Ok(true)
     }

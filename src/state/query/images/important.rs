@@ -4,7 +4,6 @@ use std::cmp::Reverse;
 use std::collections::{BinaryHeap, HashSet};
 use std::io;
 
-use crate::db::decode::invalid;
 use crate::model::oci::{Digest, ImageName, Reference, RepositoryName, subject_of_tag};
 use crate::model::topology::RegionName;
 use crate::state::keys;
@@ -71,7 +70,10 @@ impl View {
             if keys::repository_of_bin(name).is_some() {
                 continue;
             }
-            let repository: RepositoryName = name.parse().map_err(invalid)?;
+            // No client can pull from a repository whose name is invalid.
+            let Ok(repository) = name.parse::<RepositoryName>() else {
+                continue;
+            };
             if excluded.contains(&by_digest(repository.clone(), digest.clone()))
                 || !self.regions(&repository)?.has(region)
                 || self.is_part_of_another_image(&repository, &digest)?
