@@ -35,7 +35,7 @@ pub(crate) struct RepairQueue {
 }
 
 /// Reserves the link for the region's first fill until it is dropped: the backfill fetches only new
-/// blobs, and the leader's repairs run one at a time.
+/// blobs, and the leader's repairs run one at a time unless another region is down.
 pub(crate) struct FirstFillPriority(Arc<RepairQueue>);
 
 impl FirstFillPriority {

@@ -7,6 +7,7 @@
 //! New replicas and cached copies are registered in batches. The queues are not persistent, so a
 //! request must be repeated after a restart.
 
+use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -65,7 +66,20 @@ impl Repairer {
         if !self.node.peers.can_store(self.node.id()) {
             return 0;
         }
+        // While another region is down, the repairs are more urgent than the first fill.
+        if self.repairs.has_first_fill() && self.is_any_data_node_down().unwrap_or(true) {
+            return self.repairs.add(blobs);
+        }
         self.repairs.add_assigned(blobs)
+    }
+
+    fn is_any_data_node_down(&self) -> io::Result<bool> {
+        let node = &self.node;
+        let mut others = node.view().nodes()?;
+        others.retain(|other| other.id != node.id() && other.keeps_blobs() && other.boot > 0);
+        Ok(others
+            .iter()
+            .any(|other| !other.draining && !node.peers.is_reachable(other.id)))
     }
 
     /// Makes repairs and the backfill yield to the first fill, until the result is dropped.

@@ -114,7 +114,12 @@ impl Apply<'_> {
             return Ok(None);
         }
         let copies = self.policy(&Prefix::All)?.copies;
-        let data_regions = placements::data_regions(&self.nodes()?, None, false);
+        // A drained or awaited region can return. The placeholder of a remote one has no boot.
+        let mut nodes = self.awaited_nodes()?;
+        nodes.retain(|placeholder| placeholder.boot > 0);
+        nodes.extend(self.nodes()?);
+        nodes.retain(|node| node.keeps_blobs() && !node.is_remote() && node.removing == 0);
+        let data_regions = BTreeSet::from_iter(nodes.iter().map(|node| &node.region));
         let is_kept = copies.from.is_none() && data_regions.len() > copies.value as usize;
         Ok(is_kept.then_some(copies.value))
     }

@@ -109,6 +109,19 @@ fn finalizing_changes_the_default_without_starting_transfers() {
 }
 
 #[test]
+fn awaited_region_counts_at_finalize() {
+    let mut replica = Replica::with_version(VERSION_WITH_SAFE_DEFAULTS - 1);
+    replica.propose_ok(pb::command::Body::AwaitRegion(pb::AwaitRegion {
+        region: "r4".to_owned(),
+        settings: Some(pb::RegionSettings {
+            role: pb::Role::Voter.into(),
+            ..Default::default()
+        }),
+    }));
+    assert_eq!(replica.view().copies_kept_at_finalize().unwrap(), Some(3));
+}
+
+#[test]
 fn all_needs_a_finalized_upgrade() {
     let needed = of_command(&set("app", copies(ALL_COPIES)));
     assert_eq!(needed, VERSION_WITH_SAFE_DEFAULTS);
