@@ -151,7 +151,7 @@ fn markdown(report: &DrillReport) -> String {
     text
 }
 
-/// Escapes an XML attribute value. XML has no way to write most control characters.
+/// Escapes XML text or an attribute value. XML has no way to write most control characters.
 fn escape_xml(text: &str) -> String {
     escape_line(text)
         .replace(['\u{fffe}', '\u{ffff}'], "\u{fffd}")
@@ -259,7 +259,10 @@ fn junit(report: &DrillReport) -> String {
     }
     xml += "</properties>\n";
     xml.extend(cases.iter().map(TestCase::to_xml));
-    xml + "</testsuite>\n"
+    // The text has the measurements, and the risks that a passed precondition accepted.
+    xml += "<system-out>\n";
+    xml.extend(text(report).lines().map(|line| escape_xml(line) + "\n"));
+    xml + "</system-out>\n</testsuite>\n"
 }
 
 #[cfg(test)]
@@ -362,7 +365,8 @@ mod tests {
             }
         }
         let counts = "tests=\"4\" failures=\"2\" skipped=\"1\"";
-        assert!(render(&report, ReportFormat::Junit).contains(counts));
+        let xml = render(&report, ReportFormat::Junit);
+        assert!(xml.contains(counts) && xml.contains("\nr1 "), "{xml}");
     }
 
     #[test]

@@ -68,8 +68,21 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::health::tests::three_regions;
+    use crate::api::admin::sample_status;
     use crate::model::topology::Role;
+
+    fn three_regions() -> Status {
+        let voter = |name: &str| Region {
+            name: name.to_owned(),
+            role: Role::Voter,
+            ..sample_status().regions.remove(0)
+        };
+        Status {
+            healthy: true,
+            regions: ["r1", "r2", "r3"].map(voter).into(),
+            ..sample_status()
+        }
+    }
 
     fn report(region: &str, unfinished: Option<&str>) -> DrillReport {
         let report = json!({
@@ -82,7 +95,7 @@ mod tests {
 
     #[test]
     fn the_data_region_with_the_oldest_completed_drill_is_next() {
-        let mut regions = three_regions(&[1, 2, 3]).evaluate().regions;
+        let mut regions = three_regions().regions;
         let mut reports = Vec::new();
         for expected in ["r1", "r2", "r3", "r1"] {
             for unfinished in [Some("refused"), Some("aborted"), None] {
@@ -98,7 +111,7 @@ mod tests {
     fn a_scheduled_drill_needs_a_healthy_cluster_without_a_rollout() {
         let results =
             |status: &Status, rollouts: &[Rollout]| checks(status, rollouts).map(|check| check.ok);
-        let mut status = three_regions(&[1, 2, 3]).evaluate();
+        let mut status = three_regions();
         for phase in [Phase::Accepted, Phase::Verifying, Phase::Failed] {
             let rollout = Rollout {
                 phase,
@@ -110,7 +123,7 @@ mod tests {
         status.regions[0].version = "0.1.0".to_owned();
         status.regions[1].version = "0.2.0".to_owned();
         assert_eq!(results(&status, &[]), [true, false]);
-        let degraded = three_regions(&[1, 2]).evaluate();
-        assert!(!results(&degraded, &[])[0]);
+        status.healthy = false;
+        assert_eq!(results(&status, &[]), [false, false]);
     }
 }
