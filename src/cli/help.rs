@@ -66,6 +66,7 @@ pub const REGION_GROUPS: &[(&str, &[&str])] = &[
             "show",
             "add",
             "cancel-add",
+            "end-wait",
             "drain",
             "resume",
             "remove",
