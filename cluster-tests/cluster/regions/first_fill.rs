@@ -226,6 +226,8 @@ async fn region_behind_a_slow_link_enters_service_in_a_tenth_of_its_fill() {
     cluster.slow_link(0, new, LINK_BYTES_PER_SECOND);
     let started_at = Instant::now();
     cluster.run(new);
+    wait_for_code(&Client::new(&cluster.ops(new)), "/readyz?for=writes", 200).await;
+    println!("until the node has caught up: {:.2?}", started_at.elapsed());
     wait_for_code(&cluster.client(new), "/healthz?for=pulls", 200).await;
     let until_healthy = started_at.elapsed();
     let status = cluster.status(0).await.unwrap();
