@@ -29,8 +29,9 @@ use crate::model::drill_checks::{DRILL_HEADER, DRILL_READ_BYTES};
 const CONCURRENT_IMAGES: usize = 8;
 /// How long the reads before the fault may take in all.
 const BASELINE_TIMEOUT: Duration = Duration::from_secs(120);
-/// Longer than a node holds a request during an election.
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(20);
+/// Short enough that a request that hangs fails within a short fault, and long enough for a node to give
+/// up one source of a blob and read the next.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(8);
 /// A container runtime repeats a failed request too.
 const MAX_ATTEMPTS: u32 = 2;
 const RETRY_INTERVAL: Duration = Duration::from_millis(500);
