@@ -175,10 +175,17 @@ async fn check_signers_and_blocks(cluster: &Cluster, region: usize, round: usize
 async fn check_merged_views(cluster: &Cluster, region: usize, repository: &str) {
     let client = cluster.client(region);
     let pulls = format!("/api/v1/pulls/{repository}:v1");
-    let records = client.json(&pulls).await.unwrap();
-    let audit = client.json("/api/v1/audit?all_nodes=true").await.unwrap();
+    // The first call after a restart may use a connection that the restart has closed.
+    let without_gaps = async |path: &str| {
+        eventually(&format!("{path} has no gaps"), TIMEOUT, || async {
+            let merged = client.json(path).await?;
+            (merged["gaps"] == json!([])).then_some(merged)
+        })
+        .await
+    };
+    let records = without_gaps(&pulls).await;
+    let audit = without_gaps("/api/v1/audit?all_nodes=true").await;
     let status = cluster.status(region).await.unwrap();
-    assert_eq!(audit["gaps"], json!([]), "{}", audit["gaps"]);
     for name in REGIONS.map(|i| cluster.name(i)) {
         let quoted = json!(name).to_string();
         assert!(records["pulls"].to_string().contains(&quoted), "{records}");
