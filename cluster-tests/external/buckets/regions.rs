@@ -349,7 +349,6 @@ async fn replacement_node_adopts_bucket() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-#[ignore = "slow"]
 async fn a_drill_reads_real_images_from_buckets() {
     let objects = TestObjectStore::s3().await;
     let mut redirecting = objects.settings("r2");
