@@ -81,7 +81,8 @@ export function overviewTests({ current, row, remember }) {
 
   test('the map of a healthy cluster shows replication and no links, and the table has the latencies', async () => {
     const { page } = current();
-    for (const name of REGIONS) await label(name).and(page.locator('.level-ok')).getByText('up to date, complete').waitFor();
+    // An earlier test's `copies=1` leaves some blobs out of a region.
+    for (const name of REGIONS) await label(name).and(page.locator('.level-ok')).getByText(/up to date, (complete|\d+% stored)/).waitFor();
     await page.locator('.world .edge').first().waitFor({ state: 'detached' });
     assert.doesNotMatch(await page.locator('.map').innerText(), /\bms\b|region place/);
     await row('Regions', 'eu-west').getByText(/^us-east [\d.]+ ms$/).waitFor();
