@@ -77,18 +77,19 @@ async fn the_remembered_cluster_follows_the_membership() {
     cluster.wait_for_exit(2, TIMEOUT).await;
     cluster.wait_healthy(TIMEOUT).await;
 
-    // Without this capability, root obeys the permissions of the directory.
     let before = read(cron);
     let mut permissions = std::fs::metadata(cron.join("roadstead"))
         .unwrap()
         .permissions();
     permissions.set_readonly(true);
     std::fs::set_permissions(cron.join("roadstead"), permissions).unwrap();
-    let mut drill = Command::new("setpriv");
-    if rustix::process::geteuid().is_root() {
-        drill.arg("--bounding-set=-dac_override");
+    let mut drill = Command::new(ROADSTEAD);
+    if tempfile::tempfile_in(cron.join("roadstead")).is_ok() {
+        // Root obeys the permissions of the directory only without this capability.
+        drill = Command::new("setpriv");
+        drill.args(["--bounding-set=-dac_override", ROADSTEAD]);
     }
-    drill.arg(ROADSTEAD).args(["drill", "plan", "leader-move"]);
+    drill.args(["drill", "plan", "leader-move"]);
     drill.envs(["XDG_CONFIG_HOME", "DOCKER_CONFIG"].map(|name| (name, cron)));
     drill.env_remove("ROADSTEAD_SERVER").current_dir(cron);
     let task = tokio::task::spawn_blocking(move || run(&mut drill));
