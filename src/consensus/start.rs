@@ -29,6 +29,7 @@ use crate::consensus::membership::join::Admission;
 use crate::consensus::membership::migration::Migration;
 use crate::consensus::membership::{bootstrap, identity};
 use crate::consensus::node::{LogState, Raft, RaftNode};
+use crate::consensus::raft::append_limit::MAX_APPEND_ENTRIES;
 use crate::consensus::raft::compaction::Compactor;
 use crate::consensus::raft::network::Network;
 use crate::consensus::raft::server::RaftServer;
@@ -420,7 +421,7 @@ fn raft_config(timing: Timing) -> Result<Config, openraft::ConfigError> {
         allow_log_reversion: Some(false),
         // A deposed leader that reaches only one voter must not block elections forever.
         quorum_loss_probe_interval: Some(milliseconds(timing.election_max) * 5 / 2),
-        max_payload_entries: 300,
+        max_payload_entries: MAX_APPEND_ENTRIES as u64,
         // `raft/compaction.rs` decides when to take snapshots and purge the log.
         snapshot_policy: SnapshotPolicy::Never,
         max_in_snapshot_log_to_keep: u64::MAX,

@@ -1,6 +1,7 @@
 //! The integration with openraft: type conversions, log storage and compaction, peer RPCs and
 //! timing.
 
+pub(super) mod append_limit;
 pub(super) mod committed;
 pub(super) mod compaction;
 pub(super) mod core_state;

@@ -22,7 +22,9 @@ use openraft::raft::{
 };
 use openraft::{AnyError, OptionalSend, RaftNetworkFactory};
 use prost::Message;
+use tokio::time::Instant;
 
+use crate::consensus::raft::append_limit::AppendLimit;
 use crate::consensus::raft::early_commit::Offers;
 use crate::consensus::raft::follower::{DEFAULT_VOTE_WAIT, FollowerState};
 use crate::consensus::raft::log_matching;
@@ -94,6 +96,7 @@ impl Network {
             target,
             channel,
             follower,
+            append_limit: AppendLimit::default(),
         }
     }
 }
@@ -108,6 +111,7 @@ pub struct Link {
     target: NodeId,
     channel: Channel,
     follower: FollowerState,
+    append_limit: AppendLimit,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -224,9 +228,12 @@ impl RaftNetworkV2<TypeConfig> for Link {
 
     async fn append_entries(
         &mut self,
-        request: AppendEntriesRequest<TypeConfig>,
+        mut request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendResponse, RPCError<TypeConfig>> {
+        // The response names the last entry that was sent, and openraft continues from there.
+        let max_entries = self.append_limit.begin_append(request.prev_log_id);
+        request.entries.truncate(max_entries);
         let last = request.entries.last().map(|entry| entry.log_id);
         // Heartbeats share the channel of votes, so that they never queue behind large appends.
         let is_heartbeat = self.channel == Channel::Votes;
@@ -274,6 +281,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
             let seconds = message.encoded_len() / MIN_BYTES_PER_SECOND;
             APPEND_TIMEOUT + Duration::from_secs(seconds as u64)
         };
+        let sent_at = Instant::now();
         let response = self
             .peers
             .append(self.target, self.channel, message, timeout)
@@ -293,6 +301,8 @@ impl RaftNetworkV2<TypeConfig> for Link {
         if let Ok(matching) = outcome {
             follower.record_synced(&request.vote, matching);
             follower.record_acknowledged(matching, request.leader_commit);
+            self.append_limit
+                .record_accepted(matching, request.entries.len(), sent_at.elapsed());
         }
         Ok(outcome.map_err(Into::into))
     }
