@@ -33,6 +33,7 @@ use crate::consensus::state_machine::recent_manifests::RecentManifests;
 use crate::consensus::write::WritePath;
 use crate::db::kv::store::Kv;
 use crate::db::kv::tree::Tree;
+use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::proto::state::v1::outcome::Result as Outcome;
@@ -174,6 +175,11 @@ impl Metadata {
     /// Returns the manifests that were most recently pushed, cached or restored.
     pub(crate) fn recent_manifests(&self) -> &RecentManifests {
         self.inner.node.state.recent_manifests()
+    }
+
+    /// Returns the most recently added blobs with their log indexes, oldest first.
+    pub(crate) fn new_blobs(&self) -> Vec<(u64, Digest)> {
+        self.inner.node.state.new_blobs()
     }
 
     pub(crate) fn changes(&self) -> &Changes {

@@ -17,6 +17,23 @@ async fn share_of_r3(cluster: &Cluster, i: usize) -> Option<Value> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn status_tells_that_only_a_later_push_is_under_replicated() {
+    let mut cluster = Cluster::start(3).await;
+    push(&cluster.client(0), "team/app", "v1").await;
+    cluster.wait_healthy(TIMEOUT).await;
+    let before = cluster.status(0).await.unwrap();
+    assert!(before["under_replicated_since_index"].is_null(), "{before}");
+
+    let leader = cluster.leader().await;
+    cluster.kill((leader + 1) % 3);
+    push(&cluster.client(leader), "team/app", "v2").await;
+    let after = cluster.status(leader).await.unwrap();
+    let since = after["under_replicated_since_index"].as_u64();
+    assert!(since > before["state_hash"]["index"].as_u64(), "{after}");
+    assert!(since <= after["state_hash"]["index"].as_u64(), "{after}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn the_age_of_a_missing_replica_survives_restarts() {
     let mut cluster = Cluster::start(3).await;

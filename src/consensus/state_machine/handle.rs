@@ -6,6 +6,7 @@ use tokio::sync::{broadcast, watch};
 
 use crate::consensus::state_machine::changes::Changes;
 use crate::consensus::state_machine::hashes::RecentHashes;
+use crate::consensus::state_machine::new_blobs::NewBlobs;
 use crate::consensus::state_machine::recent_manifests::RecentManifests;
 use crate::consensus::state_machine::store::StateStore;
 use crate::db::kv::tree::Tree;
@@ -65,6 +66,11 @@ impl StateHandle {
         &self.progress.recent_manifests
     }
 
+    /// Returns the most recently added blobs with their log indexes, oldest first.
+    pub(crate) fn new_blobs(&self) -> Vec<(u64, Digest)> {
+        self.progress.new_blobs.list()
+    }
+
     pub(crate) fn changes(&self) -> &Changes {
         &self.progress.changes
     }
@@ -85,4 +91,5 @@ pub(super) struct Progress {
     pub hashes: RecentHashes,
     pub changes: Arc<Changes>,
     pub recent_manifests: RecentManifests,
+    pub new_blobs: NewBlobs,
 }

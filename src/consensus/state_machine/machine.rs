@@ -31,6 +31,7 @@ use crate::consensus::state_machine::entries::{body, may_revoke};
 use crate::consensus::state_machine::guard;
 use crate::consensus::state_machine::handle::{AppliedEvent, Progress, StateHandle};
 use crate::consensus::state_machine::hashes::RecentHashes;
+use crate::consensus::state_machine::new_blobs::NewBlobs;
 use crate::consensus::state_machine::recent_manifests::RecentManifests;
 use crate::consensus::state_machine::store::StateStore;
 use crate::db::kv::store::Kv;
@@ -93,6 +94,7 @@ impl StateMachine {
                 hashes: RecentHashes::default(),
                 changes: Arc::default(),
                 recent_manifests: RecentManifests::default(),
+                new_blobs: NewBlobs::default(),
             },
             metrics,
         })
@@ -143,6 +145,7 @@ impl StateMachine {
                 index,
                 result: None,
             }));
+            self.progress.new_blobs.record(index, applied.new_blobs);
             if !applied.blobs.is_empty() {
                 events.push(AppliedEvent {
                     index,

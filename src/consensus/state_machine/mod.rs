@@ -9,6 +9,7 @@ pub(crate) mod handle;
 pub(super) mod hashes;
 pub(super) mod legacy;
 pub(crate) mod machine;
+mod new_blobs;
 pub(super) mod recent_manifests;
 pub(crate) mod size;
 pub(crate) mod store;

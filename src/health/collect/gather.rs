@@ -40,11 +40,22 @@ pub(crate) async fn report(sources: &Sources, is_for_admin: bool) -> io::Result<
         tolerance_caveats: inputs.tolerance_caveats(&status),
         last_drills: inputs.drills.last_of(&status.regions),
         refused_drills: inputs.drills.refusals_of(&status.regions),
+        under_replicated_since_index: under_replicated_since(sources, &inputs)?,
         status,
         metadata_logs: logs::of_nodes(&inputs.nodes, &inputs.statuses),
         remote_regions: sources.metadata.view().remote_regions()?,
         rollouts: inputs.rollouts,
     })
+}
+
+/// Returns the log index that added the oldest under-replicated blob, if this node knows it.
+fn under_replicated_since(sources: &Sources, inputs: &StatusInputs) -> io::Result<Option<u64>> {
+    if inputs.under_replicated == 0 {
+        return Ok(None);
+    }
+    let view = sources.metadata.view();
+    let new_blobs = sources.metadata.new_blobs();
+    may_block(|| view.under_replicated_since(&new_blobs, inputs.given_up_blobs))
 }
 
 /// Removes upstream errors, which name other teams' registries and repositories, the messages of

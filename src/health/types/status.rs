@@ -6,7 +6,7 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
-use crate::model::conditions::Condition;
+use crate::model::conditions::{Code, Condition};
 use crate::model::expiry::Expiry;
 use crate::model::rollout::Rollout;
 use crate::model::service::{Availability, Service};
@@ -407,6 +407,10 @@ pub(crate) struct StatusReport {
     /// The limits of `failure_tolerance`, such as the prefixes whose pushes can stop.
     #[serde(default)]
     pub tolerance_caveats: Vec<String>,
+    /// The Raft log index at which the oldest under-replicated blob was added to the registry. Absent if no blob is
+    /// under-replicated, or if the responding node does not know that index.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub under_replicated_since_index: Option<u64>,
     /// The Raft log of each node that reports it.
     #[serde(default)]
     pub metadata_logs: Vec<MetadataLog>,
@@ -422,6 +426,14 @@ pub(crate) struct StatusReport {
     /// The last rollout on each node whose Helm release takes turns. Absent if there is none.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub rollouts: Vec<Rollout>,
+}
+
+impl StatusReport {
+    /// Returns whether the report has a condition with `code`.
+    pub(crate) fn has(&self, code: Code) -> bool {
+        let mut conditions = self.conditions.iter().flatten();
+        conditions.any(|condition| code.matches(condition))
+    }
 }
 
 /// The result of a region's last drill.

@@ -25,6 +25,8 @@ pub struct Applied {
     pub outcome: Option<pb::Outcome>,
     /// Blobs whose references or holders changed.
     pub blobs: Vec<Digest>,
+    /// Blobs that gained their first reference.
+    pub new_blobs: Vec<Digest>,
 }
 
 /// A failure that stops the node, because skipping the entry would make its state diverge.
@@ -65,6 +67,7 @@ pub fn apply(before: &Pending, entry: &pb::Entry) -> Result<Applied, ApplyError>
         batch,
         outcome,
         blobs: apply.blobs.into_iter().collect(),
+        new_blobs: apply.new_blobs,
     })
 }
 

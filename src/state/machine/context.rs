@@ -20,6 +20,8 @@ pub struct Apply<'a> {
     pub proposer: NodeId,
     /// Blobs whose references changed, or whose set of storing nodes did.
     pub blobs: BTreeSet<Digest>,
+    /// Blobs that gained their first reference.
+    pub new_blobs: Vec<Digest>,
     /// Whether a user requested the deletion in progress, including the cleanup after it. Reports
     /// of images in use do not prevent such a deletion.
     pub is_manual_deletion: bool,
@@ -68,14 +70,15 @@ impl<'a> Apply<'a> {
             version: 0,
             proposer: NodeId(0),
             blobs: BTreeSet::new(),
+            new_blobs: Vec::new(),
             is_manual_deletion: false,
         }
     }
 
     /// Runs `work` and discards its writes if it refuses.
     pub fn atomically(&mut self, work: impl FnOnce(&mut Self) -> Decision) -> Decision {
-        let before = (self.tx.clone(), self.blobs.clone());
-        work(self).inspect_err(|_| (self.tx, self.blobs) = before)
+        let before = (self.tx.clone(), self.blobs.clone(), self.new_blobs.clone());
+        work(self).inspect_err(|_| (self.tx, self.blobs, self.new_blobs) = before)
     }
 
     pub fn outcome(&self, result: pb::outcome::Result) -> pb::Outcome {

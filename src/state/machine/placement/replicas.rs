@@ -158,6 +158,9 @@ impl Apply<'_> {
         let before = self.placement(digest)?;
         let result = change(self)?;
         let after = self.placement(digest)?;
+        if before.is_none() && after.is_some() {
+            self.new_blobs.push(digest.clone());
+        }
         if before != after {
             if let Some((holders, requirements, size)) = before {
                 self.update_placement_record(&holders, &requirements, |record| {

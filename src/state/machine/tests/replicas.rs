@@ -48,6 +48,57 @@ fn replicas_of_gone_node_do_not_count_until_back() {
     );
 }
 
+/// Replays the log, and returns each blob that gained its first reference, with the log index.
+fn new_blobs(replica: &Replica) -> Vec<(u64, Digest)> {
+    let tree = Kv::memory().tree("state").unwrap();
+    let mut new_blobs = Vec::new();
+    for (index, entry) in (0u64..).zip(&replica.log) {
+        let applied = apply(&Pending::new(&tree), entry).unwrap();
+        tree.apply(applied.batch).unwrap();
+        new_blobs.extend(applied.new_blobs.into_iter().map(|blob| (index, blob)));
+    }
+    new_blobs
+}
+
+/// Returns the index of the oldest under-replicated blob, for a node that has forgotten some blobs.
+fn under_replicated_since(replica: &Replica, forgotten: usize) -> Option<u64> {
+    let known = &new_blobs(replica)[forgotten..];
+    replica.view().under_replicated_since(known, 0).unwrap()
+}
+
+#[test]
+fn finds_the_push_of_the_oldest_under_replicated_blob() {
+    let mut replica = fully_replicated();
+    assert_eq!(under_replicated_since(&replica, 0), None);
+    let first = replica.propose(1, put(push("a", 101, &["v2"], &[3])));
+    let second = replica.propose(1, put(push("a", 102, &["v3"], &[3, 4])));
+    assert_eq!(
+        under_replicated_since(&replica, 2),
+        Some(first.index),
+        "a further reference does not make blob 3 new"
+    );
+    assert_eq!(under_replicated_since(&replica, 3), None);
+    replica.propose(3, add_holder(3, 3));
+    assert_eq!(under_replicated_since(&replica, 3), Some(second.index));
+
+    replica.propose_ok(gone(3));
+    assert_eq!(under_replicated_since(&replica, 2), None);
+    let oldest = new_blobs(&replica)[0].0;
+    assert_eq!(under_replicated_since(&replica, 0), Some(oldest));
+}
+
+#[test]
+fn blob_that_is_pushed_again_does_not_stand_in_for_an_older_one() {
+    let mut replica = Replica::without_recycle_bin();
+    let oldest = replica.propose(1, put(push("a", 100, &["v1"], &[1])));
+    replica.propose_ok(put(push("a", 101, &["v2"], &[2])));
+    assert!(is_done(&replica.propose(1, delete_manifest("a", 101))));
+    replica.propose_ok(put(push("a", 101, &["v2"], &[2])));
+    assert_eq!(new_blobs(&replica).len(), 3);
+    assert_eq!(under_replicated_since(&replica, 0), Some(oldest.index));
+    assert_eq!(under_replicated_since(&replica, 1), None);
+}
+
 #[test]
 fn counts_blobs_that_depend_on_node() {
     let mut replica = Replica::new();

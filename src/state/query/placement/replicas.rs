@@ -8,6 +8,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use crate::model::oci::Digest;
 use crate::model::policy::Prefix;
 use crate::model::topology::{NodeId, RegionName};
 use crate::state::keys;
@@ -17,6 +18,16 @@ use crate::state::machine::placement::placements::{Placement, PlacementTable, Un
 use crate::state::machine::version::VERSION_WITH_DRAINS;
 use crate::state::query::placement::blobs::Blob;
 use crate::state::query::view::View;
+
+/// Returns the placement record that the blob would have by itself.
+fn placement_of(blob: &Blob) -> Placement {
+    Placement {
+        holders: blob.replica_holders(),
+        wanted: blob.wanted.clone(),
+        blobs: 1,
+        bytes: blob.size,
+    }
+}
 
 impl View {
     /// Returns the number of referenced blobs with fewer live replicas than a policy requires.
@@ -57,17 +68,50 @@ impl View {
 
     /// Returns whether the blob is referenced and has fewer live replicas than required.
     pub(crate) fn is_under_replicated(&self, blob: &Blob) -> io::Result<bool> {
-        let counted = blob.holders.iter().filter(|holder| holder.counted);
         let rows = PlacementTable {
-            placements: vec![Placement {
-                holders: counted.map(|holder| holder.node).collect(),
-                wanted: blob.wanted.clone(),
-                blobs: 1,
-                bytes: blob.size,
-            }],
+            placements: vec![placement_of(blob)],
             ..self.placement_table()?
         };
         Ok(blob.refs > 0 && rows.under_replicated(&self.nodes()?).blobs > 0)
+    }
+
+    /// Returns the log index that added the oldest under-replicated blob. Returns `None` if there is
+    /// no such blob, or if `new_blobs` may lack it.
+    ///
+    /// `new_blobs` has recently added blobs with their log indexes, oldest first. `given_up` is the
+    /// number of lost blobs that only the recycle bins reference, which do not count.
+    pub(crate) fn under_replicated_since(
+        &self,
+        new_blobs: &[(u64, Digest)],
+        given_up: u64,
+    ) -> io::Result<Option<u64>> {
+        // Entries are applied during these reads. In this order, a blob that is added or replicated
+        // meanwhile leaves the total unexplained, and cannot stand in for an older blob.
+        let applied = self.applied_index()?;
+        let nodes = self.nodes()?;
+        let mut table = self.placement_table()?;
+        let total = table.under_replicated(&nodes).blobs;
+        let mut unexplained = total.saturating_sub(given_up);
+        let mut seen = BTreeSet::new();
+        for (position, (index, digest)) in new_blobs.iter().enumerate().rev() {
+            if unexplained == 0 || unexplained > position as u64 + 1 {
+                break;
+            }
+            // A blob that was deleted and pushed again is listed twice.
+            if !seen.insert(digest) || *index > applied {
+                continue;
+            }
+            // An unreferenced blob has no holders (A2), and neither has one that was given up.
+            let Some(blob) = self.blob(digest)?.filter(|blob| !blob.holders.is_empty()) else {
+                continue;
+            };
+            table.placements = vec![placement_of(&blob)];
+            unexplained -= table.under_replicated(&nodes).blobs;
+            if unexplained == 0 {
+                return Ok(Some(*index));
+            }
+        }
+        Ok(None)
     }
 
     /// Returns one record per combination of holders and replication requirements. There are few,

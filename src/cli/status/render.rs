@@ -1,242 +1,18 @@
-//! `roadstead status`: shows the health of the cluster, or waits for it to become healthy.
+//! Formats the cluster status as text.
 //!
 //! The status includes two background activities: repair, which creates missing replicas, and
 //! scrubs, which check the integrity of stored blobs.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeMap, BTreeSet};
-use std::path::PathBuf;
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use tokio::time::Instant;
-
-use crate::api::endpoints::GetStatus;
 use crate::api::types::{
     LastDrill, ObjectStorage, Region, Repair, State, Status, StatusReport, Traffic,
 };
-use crate::cli::connection::Connection;
-use crate::cli::connection_check;
 use crate::cli::output;
-use crate::cli::output::Format;
-use crate::client::{Client, Failure, Progress};
-use crate::model::conditions::{Code, codes};
+use crate::model::conditions::codes;
 use crate::model::service::Availability;
-use crate::net::server::admin_socket::socket_path;
-
-const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
-const POLL_INTERVAL: Duration = Duration::from_millis(500);
-
-#[derive(Debug, clap::Args)]
-#[command(after_help = "Examples:
-  roadstead status --server https://registry.example.com
-  roadstead status --wait-healthy --regions 3 --timeout 10m
-  roadstead status --round-trips
-  roadstead status --check-connections")]
-pub struct Args {
-    /// Exit with code 1 if the cluster is not healthy
-    #[arg(long, conflicts_with_all = ["wait_healthy", "round_trips", "traffic"])]
-    check: bool,
-    /// Wait until the cluster is healthy, no blob is under-replicated and every new region has finished its
-    /// first fill; exit with code 1 on timeout
-    #[arg(long)]
-    wait_healthy: bool,
-    /// With `--wait-healthy` or `--check`, also require that at least this many regions are up
-    #[arg(long, value_name = "COUNT", requires = "wait_healthy")]
-    regions: Option<usize>,
-    /// With `--wait-healthy`, stop waiting after this time
-    #[arg(long, value_parser = output::duration, default_value = "5m", requires = "wait_healthy", value_name = "TIME")]
-    timeout: Duration,
-    /// Show the round-trip time between each pair of regions
-    #[arg(long, conflicts_with = "wait_healthy")]
-    round_trips: bool,
-    /// Show the blob bytes sent and saved between each pair of regions
-    #[arg(long, conflicts_with_all = ["wait_healthy", "round_trips"])]
-    traffic: bool,
-    /// Test a new connection between each pair of nodes, and to each region's registry address; exit
-    /// with code 1 unless all connections pass, or if an address fails. Requires `*:admin`
-    #[arg(long, conflicts_with_all = ["check", "wait_healthy", "round_trips", "traffic"])]
-    check_connections: bool,
-}
-
-pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(), Failure> {
-    let deadline = Instant::now() + args.timeout;
-    // A node that is starting has no socket yet.
-    let is_missing = |dir: &PathBuf| matches!(socket_path(dir).try_exists(), Ok(false));
-    while args.wait_healthy
-        && connection.data_dir.as_ref().is_some_and(is_missing)
-        && Instant::now() < deadline
-    {
-        tokio::time::sleep(POLL_INTERVAL).await;
-    }
-    let client = connection.open()?.with_timeout(REQUEST_TIMEOUT);
-    if args.check_connections {
-        return connection_check::run(client, format).await;
-    }
-    if !args.wait_healthy {
-        let report = client.send(GetStatus {}).await?;
-        let status = &report.status;
-        if let (true, Format::Table) = (args.round_trips, format) {
-            return output::print(&render_round_trips(status));
-        }
-        if let (true, Format::Table) = (args.traffic, format) {
-            let text = render_traffic(&status.traffic);
-            return output::print(text.as_deref().unwrap_or("no blob traffic is reported\n"));
-        }
-        format.show(&report, render_report)?;
-        // Clap accepts `--regions` beside `--check`, which conflicts with the flag that it requires.
-        return if args.check && !status.healthy {
-            Err(unhealthy("the cluster is not healthy", status))
-        } else if args.check && Some(regions_up(status)) < args.regions {
-            let message = format!("only {} region(s) are up", regions_up(status));
-            Err(Failure::other(
-                message,
-                "check the logs of the other regions",
-            ))
-        } else {
-            Ok(())
-        };
-    }
-    let is_replicated = |report: &StatusReport| {
-        report.status.under_replicated_blobs == 0 && !has(report, codes::POLICY_APPLYING)
-    };
-    let mut fills = FirstFills::default();
-    let is_ready = |report: &StatusReport, fills: &FirstFills| {
-        let status = &report.status;
-        status.healthy
-            && is_replicated(report)
-            && fills.describe(report).is_none()
-            && Some(regions_up(status)) >= args.regions
-    };
-    let mut progress = Progress::new("waiting");
-    let (mut previous, mut may_warn) = (None, format == Format::Table);
-    let report = loop {
-        let result = fetch_status(&client, deadline).await;
-        if let Ok(report) = &result {
-            fills.update(report);
-        }
-        match result {
-            Ok(report) if is_ready(&report, &fills) => break Ok(report),
-            _ if Instant::now() + POLL_INTERVAL < deadline => {
-                if let Err(failure) = &result
-                    && failure.is_refused()
-                    && std::mem::take(&mut may_warn)
-                {
-                    output::eprint(&format!(
-                        "warning: still waiting, but the request was refused: {}\n",
-                        failure.message()
-                    ));
-                }
-                previous = result.ok();
-                match previous.as_ref().and_then(|report| fills.describe(report)) {
-                    Some(text) if format == Format::Table => progress.update(&text),
-                    _ => progress.finish(),
-                }
-                tokio::time::sleep(POLL_INTERVAL).await
-            }
-            // The last request has little time.
-            result => break result.or_else(|failure| previous.ok_or(failure)),
-        }
-    };
-    progress.finish();
-    let report = report?;
-    format.show(&report, render_report)?;
-    let status = &report.status;
-    if is_ready(&report, &fills) {
-        return Ok(());
-    }
-    let timeout = args.timeout;
-    let fills = fills.describe(&report).filter(|_| status.healthy);
-    Err(if let Some(fills) = fills {
-        Failure::other(
-            format!("timed out after {timeout:?} during the {fills}"),
-            "the fill continues in the background; wait again with a longer `--timeout`, or let the region take clients now with `roadstead region end-wait REGION`",
-        )
-    } else if status.healthy && !is_replicated(&report) {
-        Failure::other(
-            format!(
-                "timed out after {timeout:?} with at least {} blob(s) still under-replicated",
-                status.under_replicated_blobs
-            ),
-            "replication is in progress; wait again with a longer `--timeout`",
-        )
-    } else if status.healthy {
-        Failure::other(
-            format!(
-                "timed out after {timeout:?} with only {} region(s) in the cluster that are up",
-                regions_up(status)
-            ),
-            "check the logs of the other regions",
-        )
-    } else {
-        unhealthy(
-            &format!("the cluster is still not healthy after {timeout:?}"),
-            status,
-        )
-    })
-}
-
-/// The new regions that a wait has seen in their first fill, and that have not reported its end.
-#[derive(Default)]
-struct FirstFills(BTreeSet<String>);
-
-impl FirstFills {
-    fn update(&mut self, report: &StatusReport) {
-        // Only the region itself reports its fill, and a busy link can make it miss a request.
-        let is_filling = |region: &&Region| {
-            let is_silent = region.active_node_state() == State::Unreachable;
-            region.first_fill.is_some() || is_silent && self.0.contains(&region.name)
-        };
-        let filling = report.status.regions.iter().filter(is_filling);
-        self.0 = filling.map(|region| region.name.clone()).collect();
-    }
-
-    /// Describes the progress of the fills, if there are any.
-    fn describe(&self, report: &StatusReport) -> Option<String> {
-        let regions = report.status.regions.iter();
-        let filling = regions.filter(|region| self.0.contains(&region.name));
-        let fills = Vec::from_iter(filling.map(|region| match &region.first_fill {
-            Some(fill) => format!(
-                "{} ({} of {} images)",
-                region.name, fill.done_images, fill.total_images
-            ),
-            None => format!("{} (unreachable)", region.name),
-        }));
-        if fills.is_empty() {
-            // A node of release 0.8.0 passes on the condition, but not the progress.
-            return has(report, codes::FIRST_FILL).then(|| "first fill of a new region".to_owned());
-        }
-        Some(format!("first fill of {}", fills.join(", ")))
-    }
-}
-
-fn has(report: &StatusReport, code: Code) -> bool {
-    let mut conditions = report.conditions.iter().flatten();
-    conditions.any(|condition| code.matches(condition))
-}
-
-fn regions_up(status: &Status) -> usize {
-    status
-        .regions
-        .iter()
-        .filter(|region| region.state == State::Up)
-        .count()
-}
-
-fn unhealthy(message: &str, status: &Status) -> Failure {
-    Failure::other(
-        format!("{message}: {}", status.reasons.join("; ")),
-        "`roadstead status -o json` has the next step of each condition; see also docs/operate/troubleshooting.md",
-    )
-}
-
-/// Fetches the status with a timeout that ends near `deadline`, but is at least one second.
-async fn fetch_status(client: &Client, deadline: Instant) -> Result<StatusReport, Failure> {
-    let remaining = deadline
-        .saturating_duration_since(Instant::now())
-        .max(Duration::from_secs(1));
-    let client = client.clone().with_timeout(REQUEST_TIMEOUT.min(remaining));
-    client.send(GetStatus {}).await
-}
 
 /// Describes the role of a region. `remote` has the replicas that each remote learner still holds.
 pub fn role(region: &Region, remote: &BTreeMap<String, u64>) -> String {
@@ -247,7 +23,7 @@ pub fn role(region: &Region, remote: &BTreeMap<String, u64>) -> String {
     }
 }
 
-fn render_report(report: &StatusReport) -> String {
+pub(super) fn render_report(report: &StatusReport) -> String {
     let StatusReport {
         status,
         remote_regions,
@@ -317,7 +93,7 @@ fn render_report(report: &StatusReport) -> String {
 }
 
 /// Formats the traffic between regions, busiest first. Returns `None` if there was none.
-fn render_traffic(traffic: &[Traffic]) -> Option<String> {
+pub(super) fn render_traffic(traffic: &[Traffic]) -> Option<String> {
     let is_used = |pair: &&Traffic| pair.bytes > 0 || pair.saved_bytes > Some(0);
     let mut pairs: Vec<&Traffic> = traffic.iter().filter(is_used).collect();
     if pairs.is_empty() {
@@ -422,7 +198,7 @@ fn summary_line(report: &StatusReport) -> String {
     let preferred = status.preferred_leader.as_ref();
     let preferred = preferred.filter(|region| Some(*region) != status.leader.as_ref());
     let preferred = preferred.map_or(String::new(), |region| format!("  preferred {region}"));
-    let is_leader_unknown = has(report, codes::LEADER_UNKNOWN);
+    let is_leader_unknown = report.has(codes::LEADER_UNKNOWN);
     let no_leader = if is_leader_unknown { "unknown" } else { "none" };
     format!(
         "{}  pushes {}  pulls {}  survives the loss of {tolerance}  leader {}{preferred}",
@@ -471,7 +247,7 @@ pub fn state(region: &Region) -> String {
 }
 
 /// Formats the round-trip times as a matrix, with a row per source and a column per destination.
-fn render_round_trips(status: &Status) -> String {
+pub(super) fn render_round_trips(status: &Status) -> String {
     let names: Vec<&str> = status.regions.iter().map(|r| r.name.as_str()).collect();
     let header: Vec<&str> = std::iter::once("FROM")
         .chain(names.iter().copied())
@@ -494,74 +270,14 @@ fn render_round_trips(status: &Status) -> String {
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
-
     use super::*;
-    use crate::api::admin::sample_status;
     use crate::api::types::{
-        CatchingUp, CatchingUpBy, FirstFill, ScrubState, Share, StalledVolume, VolumeKind,
+        CatchingUp, CatchingUpBy, ScrubState, Share, StalledVolume, VolumeKind,
     };
-    use crate::model::topology::Role;
+    use crate::cli::status::fixtures::{region, report, status};
 
     fn render(status: &Status) -> String {
         render_report(&report(status))
-    }
-
-    fn report(status: &Status) -> StatusReport {
-        StatusReport {
-            status: status.clone(),
-            region: None,
-            tolerance_caveats: Vec::new(),
-            metadata_logs: Vec::new(),
-            remote_regions: BTreeMap::new(),
-            rollouts: Vec::new(),
-            last_drills: BTreeMap::new(),
-            refused_drills: BTreeMap::new(),
-            pulls: Some(Availability::Yes),
-            pushes: Some(if status.writable {
-                Availability::Yes
-            } else {
-                Availability::No
-            }),
-            conditions: None,
-            serving: BTreeMap::new(),
-            expiries: Vec::new(),
-        }
-    }
-
-    fn region(name: &str, state: State) -> Region {
-        Region {
-            name: name.to_owned(),
-            role: Role::Voter,
-            state,
-            out_of_service: None,
-            lag: 1,
-            catching_up: None,
-            round_trip_ms: (name != "r1").then_some(1.2),
-            round_trips_ms: BTreeMap::new(),
-            blobs_missing: 0,
-            disk_free: Some(3 << 29),
-            scrub: None,
-            object_storage: None,
-            ..sample_status().regions.remove(0)
-        }
-    }
-
-    fn status(healthy: bool) -> Status {
-        Status {
-            last_backup_ms: None,
-            last_metadata_backup_ms: None,
-            healthy,
-            writable: healthy,
-            reasons: Vec::new(),
-            warnings: Vec::new(),
-            failure_tolerance: usize::from(healthy),
-            leader: healthy.then(|| "r1".to_owned()),
-            repair: None,
-            regions: vec![region("r1", State::Up), region("r2", State::Up)],
-            preferred_leader: None,
-            ..sample_status()
-        }
     }
 
     #[test]
@@ -694,37 +410,6 @@ mod tests {
         let mut in_maintenance = region("r1", State::Up);
         in_maintenance.out_of_service = Some("maintenance".to_owned());
         assert_eq!(state(&in_maintenance), "up, maintenance");
-    }
-
-    #[test]
-    fn shows_and_awaits_the_first_fill() {
-        let mut report = report(&status(true));
-        let mut fills = FirstFills::default();
-        let mut first_fills = |report: &StatusReport| {
-            fills.update(report);
-            fills.describe(report)
-        };
-        assert_eq!(first_fills(&report), None);
-        report.conditions = Some(vec![codes::FIRST_FILL.of_cluster("filling")]);
-        assert_eq!(first_fills(&report).unwrap(), "first fill of a new region");
-        report.status.regions[1].first_fill = Some(FirstFill {
-            done_images: 12,
-            total_images: 100,
-        });
-        assert_eq!(
-            first_fills(&report).unwrap(),
-            "first fill of r2 (12 of 100 images)"
-        );
-        assert_eq!(state(&report.status.regions[1]), "up, filling 12/100");
-
-        report.conditions = None;
-        report.status.regions[1] = region("r2", State::Unreachable);
-        assert_eq!(
-            first_fills(&report).unwrap(),
-            "first fill of r2 (unreachable)"
-        );
-        report.status.regions[1] = region("r2", State::Up);
-        assert_eq!(first_fills(&report), None);
     }
 
     #[test]
