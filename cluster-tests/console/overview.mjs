@@ -3,7 +3,7 @@
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
 import { accessible } from './browser.mjs';
-import { REGIONS } from './cluster.mjs';
+import { REGIONS, until } from './cluster.mjs';
 import { contains, overlaps, pairs } from './geometry.mjs';
 import { PLACES, addCondition, healthyStatus, placeOf, shareOf } from './statuses.mjs';
 
@@ -80,9 +80,19 @@ export function overviewTests({ current, row, remember }) {
   }
 
   test('the map of a healthy cluster shows replication and no links, and the table has the latencies', async () => {
-    const { page } = current();
-    // An earlier test's `copies=1` leaves some blobs out of a region.
-    for (const name of REGIONS) await label(name).and(page.locator('.level-ok')).getByText(/up to date, (complete|\d+% stored)/).waitFor();
+    const { page, cluster } = current();
+    // `fill` pushes the three blobs of data/reports to the first region with `copies=1`. For screenshots, every region has them.
+    const omitted = name => name === REGIONS[0] || process.env.ROADSTEAD_PICTURES ? 0 : 3;
+    let regions;
+    await until('every region has all other blobs', async () => {
+      ({ regions } = await cluster.api('GET', '/status'));
+      return regions.every(({ name, share }) => share && share.total_blobs - share.stored_blobs === omitted(name));
+    });
+    const bytesOf = name => regions.find(region => region.name === name).bytes_held;
+    for (const name of REGIONS) {
+      const share = omitted(name) ? `${Math.floor(100 * (bytesOf(name) / bytesOf(REGIONS[0])))}% stored` : 'complete';
+      await label(name).and(page.locator('.level-ok')).getByText(`up to date, ${share}`).waitFor();
+    }
     await page.locator('.world .edge').first().waitFor({ state: 'detached' });
     assert.doesNotMatch(await page.locator('.map').innerText(), /\bms\b|region place/);
     await row('Regions', 'eu-west').getByText(/^us-east [\d.]+ ms$/).waitFor();
