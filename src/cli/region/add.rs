@@ -296,7 +296,10 @@ fn render_fill(region: &str, fill: &ExpectedFill) -> String {
         format!("{region} will receive all {total} of the registry\n")
     } else {
         let bytes = output::bytes(fill.bytes);
-        format!("{region} will receive {bytes} of the registry's {total}\n")
+        format!(
+            "{region} will receive {bytes} of the registry's {total} as replicas\n\
+             its first fill also caches any other running or recently used images that it may store\n"
+        )
     };
     for limit in &fill.limits {
         let prefix = &limit.prefix;
@@ -472,7 +475,8 @@ mod tests {
             regions: 4,
         });
         let text = render_fill("r4", &fill);
-        assert!(text.starts_with("r4 will receive 0 B of the registry's 2.0 KiB\n"));
+        assert!(text.starts_with("r4 will receive 0 B of the registry's 2.0 KiB as replicas\n"));
+        assert!(text.contains("its first fill also caches"), "{text}");
         assert!(text.contains("policy set '*' copies=all"), "{text}");
         fill.supports_all = false;
         assert!(render_fill("r4", &fill).contains("policy set '*' copies=4"));
