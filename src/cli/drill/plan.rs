@@ -19,7 +19,7 @@ pub struct ScenarioArgs {
     /// Target this region [default: the leader's region]
     #[arg(long)]
     region: Option<RegionName>,
-    /// Target the data region whose last completed drill is oldest
+    /// Target the data regions in turn, starting with the one whose last completed drill is oldest
     #[arg(long, conflicts_with_all = ["region", "peer_region"])]
     rotate: bool,
     /// Run as a scheduled drill that a timer starts this often, for example 7d: require a healthy cluster without a

@@ -8,31 +8,47 @@ use crate::client::{Client, Failure};
 use crate::model::rollout::{Phase, Rollout};
 use crate::model::topology::RegionName;
 
-/// Returns the data region whose last completed drill is oldest.
+/// Returns the data region whose turn it is.
 pub async fn next_region(client: &Client) -> Result<RegionName, Failure> {
     let regions = client.send(GetStatus {}).await?.status.regions;
     let query = ScenariosQuery::ALL;
     let reports = client.send(ListDrills { query }).await?.reports;
-    let next = longest_waiting(&regions, &reports).and_then(|name| name.parse().ok());
+    let next = next_in_turn(&regions, &reports).and_then(|name| name.parse().ok());
     next.ok_or_else(|| {
         let next_step = "check the regions with `roadstead status`";
         Failure::refused("the cluster has no data region to drill", next_step)
     })
 }
 
-/// Uses the order of `reports`, newest first, because their times come from the clients' clocks.
-/// Regions without a drill come first, by name.
-fn longest_waiting<'a>(regions: &'a [Region], reports: &[DrillReport]) -> Option<&'a str> {
-    let age = |name: &str| {
-        let mut completed = reports.iter().filter(|report| report.unfinished.is_none());
-        let position = completed.position(|report| report.region == name);
-        position.unwrap_or(usize::MAX)
-    };
+/// Replays `reports`, which has the newest first, on a queue of the data regions in the order of their
+/// names. Uses only their order, because their times come from the clients' clocks.
+///
+/// A completed drill moves its region to the back. So does a refusal or an abort in the region's turn,
+/// except for the first one since its last completed drill: a brief problem of the cluster must not
+/// make the region wait for a whole round. A refusal out of turn, such as a mistyped command, has no effect.
+fn next_in_turn<'a>(regions: &'a [Region], reports: &[DrillReport]) -> Option<&'a str> {
     let candidates = regions
         .iter()
         .filter(|region| region.role.serves_registry());
-    let names = candidates.map(|region| region.name.as_str());
-    names.min_by_key(|name| (std::cmp::Reverse(age(name)), *name))
+    let mut queue = Vec::from_iter(candidates.map(|region| region.name.as_str()));
+    queue.sort_unstable();
+    let mut missed = BTreeSet::new();
+    for report in reports.iter().rev() {
+        let region = report.region.as_str();
+        let Some(position) = queue.iter().position(|name| *name == region) else {
+            continue;
+        };
+        let ends_turn = if report.unfinished.is_none() {
+            missed.remove(region);
+            true
+        } else {
+            position == 0 && !missed.insert(region)
+        };
+        if ends_turn {
+            queue[position..].rotate_left(1);
+        }
+    }
+    queue.first().copied()
 }
 
 /// Returns the checks that replace an operator's judgment. The cluster itself refuses every drill
@@ -98,13 +114,36 @@ mod tests {
         let mut regions = three_regions().regions;
         let mut reports = Vec::new();
         for expected in ["r1", "r2", "r3", "r1"] {
-            for unfinished in [Some("refused"), Some("aborted"), None] {
-                assert_eq!(longest_waiting(&regions, &reports), Some(expected));
+            for unfinished in [Some("refused"), None] {
+                assert_eq!(next_in_turn(&regions, &reports), Some(expected));
                 reports.insert(0, report(expected, unfinished));
             }
         }
         regions[1].role = Role::Witness;
-        assert_eq!(longest_waiting(&regions, &reports), Some("r3"));
+        assert_eq!(next_in_turn(&regions, &reports), Some("r3"));
+    }
+
+    #[test]
+    fn a_region_that_never_completes_a_drill_holds_up_no_other() {
+        let regions = three_regions().regions;
+        for unfinished in ["refused", "aborted"] {
+            let mut reports = Vec::new();
+            for expected in ["r1", "r2", "r2", "r3", "r1", "r2", "r3", "r1", "r2"] {
+                assert_eq!(next_in_turn(&regions, &reports), Some(expected));
+                reports.insert(
+                    0,
+                    report(expected, (expected == "r2").then_some(unfinished)),
+                );
+            }
+        }
+    }
+
+    #[test]
+    fn a_refusal_out_of_turn_does_not_delay_its_region() {
+        let refused = || report("r2", Some("refused"));
+        let reports = [report("r1", None), refused(), refused()];
+        let regions = three_regions().regions;
+        assert_eq!(next_in_turn(&regions, &reports), Some("r2"));
     }
 
     #[test]
