@@ -345,7 +345,7 @@ drills:
   # -- Scenario of the scheduled drills: `region-down`, `partition`, `region-drain`, `leader-move` or `stalled-disk`.
   scenario: region-down
   # -- Longest time between two runs, such as `7d`, from which an overdue drill is detected. If empty, it is estimated from
-  # `drills.schedule`.
+  # `drills.schedule`. It is part of the node's configuration, so a change restarts the node.
   interval: ""
   # -- Registry URLs that the drill job measures: any shared name, and then the URL of every data region. With `cluster.regions`,
   # a URL with `$(REGION)` stands for all of them. Defaults to `registry.externalUrls`, if that has such a URL.

@@ -41,7 +41,8 @@ use crate::node::member::{Member, MemberConfig, Parts};
 use crate::node::rollout;
 use crate::node::secrets_key::SecretsKey;
 use crate::node::{
-    backup, bootstrap_guard, declared, first_node, handover, remedy, rendezvous, rivals, safety,
+    backup, bootstrap_guard, declared, drill_schedule, first_node, handover, remedy, rendezvous,
+    rivals, safety,
 };
 use crate::registry;
 use crate::registry::Registry;
@@ -278,6 +279,9 @@ impl Node {
                 .is_exempt_from_address_checks = !config.check_addresses;
             crate::health::start(&api.health_sources()).map_err(NodeError::State)?;
             rollout::start(&api, &metrics).map_err(NodeError::State)?;
+            if let Some(interval) = config.drill_interval {
+                drill_schedule::start_registering(interval, metadata, &tasks);
+            }
             let (registry_server, local_routes) = match (listener, &registry) {
                 (Some(listener), Some(registry)) => {
                     let routes = distribution::router(registry.clone(), login, metrics.http());

@@ -10,6 +10,7 @@ pub mod certificates;
 pub mod config;
 mod declared;
 mod directory;
+mod drill_schedule;
 mod error;
 mod first_node;
 mod handover;

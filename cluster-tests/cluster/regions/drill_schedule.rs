@@ -1,6 +1,6 @@
 //! Tests scheduled drills, and the records that refused and aborted drills leave.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use reqwest::Method;
 use serde_json::{Value, json};
@@ -35,14 +35,15 @@ async fn refused_and_aborted_drills_are_recorded_and_leave_their_region_overdue(
     let cluster = Cluster::start(3).await;
     cluster.wait_healthy(TIMEOUT).await;
     wait_until_overdue(&cluster, [0; 3]).await;
-    for _ in 0..2 {
+    // After a second refusal, the next region has its turn.
+    for target in ["region-down r1", "region-down r1", "region-down r2"] {
         let line = "drill run region-down --rotate --every 1s --as markdown";
         let refused = roadstead(&cluster, &Vec::from_iter(line.split(' ')));
         assert_eq!(refused.status.code(), Some(2), "{}", output_text(&refused));
         let report = String::from_utf8(refused.stdout).unwrap();
         assert!(report.starts_with("## Drill d-"), "{report}");
         for part in [
-            "region-down r1",
+            target,
             "**REFUSED: ",
             "- cluster ID: ",
             "- account: ",
@@ -76,10 +77,38 @@ async fn refused_and_aborted_drills_are_recorded_and_leave_their_region_overdue(
     assert!(beside.contains("region r2 is out of service"), "{beside}");
     run_line(&cluster, "drill abort", true);
     let history = run_line(&cluster, "drill history", true);
-    assert_eq!(history.matches("REFUSED").count(), 3, "{history}");
+    assert_eq!(history.matches("REFUSED").count(), 4, "{history}");
     assert_eq!(history.matches("ABORTED").count(), 1, "{history}");
     let status = output_text(&roadstead(&cluster, &["status"]));
     assert!(status.contains("leader-move ABORTED"), "{status}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_drills_of_a_job_that_never_runs_become_overdue() {
+    let cluster = Cluster::start_with(3, &[("ROADSTEAD_DRILLS__INTERVAL", "1s")]).await;
+    wait_until_overdue(&cluster, [1; 3]).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_new_cluster_or_region_has_a_whole_round_for_its_first_drill() {
+    const WEEK_MS: u64 = 7 * 24 * 3600 * 1000;
+    let installed_ms = UNIX_EPOCH.elapsed().unwrap().as_millis() as u64;
+    let mut cluster = Cluster::start_with(1, &[("ROADSTEAD_DRILLS__INTERVAL", "7d")]).await;
+    let client = cluster.client(0);
+    let deadline = async |region: &str| {
+        let drills = client.json("/api/v1/drills").await?;
+        drills["schedule"]["overdue_at_ms"][region].as_u64()
+    };
+    let alone_ms = eventually("the schedule is registered", TIMEOUT, || deadline("r1")).await;
+    assert!(alone_ms > installed_ms + 2 * WEEK_MS);
+
+    cluster.add_region("r2", "voter").await;
+    eventually("r2 waits since it joined", TIMEOUT, || async {
+        (deadline("r2").await? > deadline("r1").await?).then_some(())
+    })
+    .await;
+    // The round is one run longer, but the start of a node postpones no other region.
+    assert_eq!(deadline("r1").await, Some(alone_ms + WEEK_MS));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -34,6 +34,7 @@
   "log" (dict "level" .Values.log.level "format" .Values.log.format)
 -}}
 {{- $_ := set $config.log "audit" .Values.log.audit -}}
+{{- with .Values.drillInterval }}{{ $_ := set $config.drills "interval" . }}{{ end -}}
 {{- if and .Values.persistence.blobs.adopt (eq (int .Values.replicas) 1) }}{{ $_ := set $config.node "adopt_blobs" true }}{{ end -}}
 {{- if ne (int .Values.terminationGracePeriodSeconds) 90 }}{{ $_ := set $config.node "finish_seconds" (min 86400 (max 5 (sub (int .Values.terminationGracePeriodSeconds) 30))) }}{{ end -}}
 {{- /* YAML reads an unquoted `off` as false. */ -}}

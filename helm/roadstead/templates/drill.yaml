@@ -26,7 +26,7 @@ spec:
         metadata: {{- include "roadstead.jobMetadata" (list .) | nindent 10 }}
         spec:
           {{- include "roadstead.jobPod" . | nindent 10 }}
-          {{- $args := list "drill" "run" $drills.scenario "--rotate" (printf "--every=%s" (include "roadstead.drillInterval" .)) }}
+          {{- $args := list "drill" "run" $drills.scenario "--rotate" (printf "--every=%s" .Values.drillInterval) }}
           {{- $env := list (dict "name" "ROADSTEAD_SERVER" "value" (join "," $drills.servers)) }}
           {{- include "roadstead.jobContainer" (dict "root" . "name" "drill" "args" (concat $args ($drills.extraArgs | default list)) "env" $env) | nindent 10 }}
 {{- end }}

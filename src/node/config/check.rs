@@ -253,6 +253,7 @@ impl Draft {
                 .drills_enabled
                 .unwrap_or(false)
                 .then(|| self.drills_max.unwrap_or(DEFAULT_MAX_DRILL_DURATION)),
+            drill_interval: self.drills_interval,
             // Authentication is enabled. No configuration key disables it.
             accounts: true,
             is_dev: false,

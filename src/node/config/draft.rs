@@ -76,6 +76,7 @@ pub struct Draft {
     /// Whether failover drills may take this region offline, for at most `drills_max`.
     pub drills_enabled: Option<bool>,
     pub drills_max: Option<Duration>,
+    pub drills_interval: Option<Duration>,
     pub log_level: Option<String>,
     pub log_json: Option<bool>,
     pub log_audit: Option<bool>,

@@ -470,6 +470,14 @@ pub(super) const KEYS: &[Key] = &[
         "Maximum duration of a drill.",
         |d, v| put(&mut d.drills_max, seconds(v, 1, SECONDS_PER_DAY)),
     ),
+    key(
+        "drills",
+        "interval",
+        example("\"7d\""),
+        "Time between the scheduled drills of the cluster, as in `drill run --every`. It starts no \
+         drill, but makes the cluster report overdue drills even if the scheduled job never runs.",
+        |d, v| put(&mut d.drills_interval, seconds(v, 1, 400 * SECONDS_PER_DAY)),
+    ),
 ];
 
 pub(super) fn find(section: &str, name: &str) -> Option<&'static Key> {

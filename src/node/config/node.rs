@@ -87,6 +87,8 @@ pub struct Config {
     pub bucket_access: Access,
     /// How long a failover drill may take this node offline. `None` disables drills.
     pub longest_drill: Option<Duration>,
+    /// The time between two scheduled drills. `None` declares no schedule.
+    pub drill_interval: Option<Duration>,
     pub log: Log,
     /// The URL of the trace collector. `None` disables tracing.
     pub traces: Option<String>,

@@ -235,6 +235,7 @@ format = "json"
 [drills]
 enabled = true
 max_seconds = 60
+interval = "7d"
 "#,
     );
     assert!(problems.is_empty(), "{problems:?}");

@@ -8,6 +8,8 @@ use crate::harness::tools::go_command;
 
 const CRON_JOB: &str = "name: registry-roadstead-drill";
 const SCHEDULED: &str = "drills.enabled=true,drills.schedule=0 10 * * 2";
+/// The line of the node's configuration that declares this schedule.
+const EXPECTED: &str = "interval = \"7d\"";
 
 /// Renders the release of `region` from the shared values of three regions.
 fn template(region: &str, settings: &[&str]) -> Output {
@@ -51,6 +53,15 @@ fn one_release_runs_the_drill_job_with_the_urls_of_all_data_regions() {
 }
 
 #[test]
+fn every_node_expects_drills_exactly_if_they_are_scheduled() {
+    for region in ["eu-west", "us-east"] {
+        assert!(render(region, &[SCHEDULED]).contains(EXPECTED), "{region}");
+        let unscheduled = render(region, &["drills.enabled=true,drills.interval=7d"]);
+        assert!(!unscheduled.contains(EXPECTED), "{region}");
+    }
+}
+
+#[test]
 fn the_interval_of_drills_follows_from_their_schedule() {
     for (setting, interval) in [
         ("drills.schedule=30 * * * *", "1h"),
@@ -72,6 +83,7 @@ fn a_drill_job_that_cannot_work_is_rejected_with_advice() {
         ("drills.enabled=false", "Set drills.enabled=true"),
         ("drills.schedule=weekly", "not a cron schedule"),
         ("drills.schedule=@every 2h", "drills.interval is not set"),
+        ("drills.interval=57w2d", "from 1m to 400d"),
         ("drills.scenario=broken-link", "region-down"),
         (
             "registry.externalUrls={https://a.example}",
