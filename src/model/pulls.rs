@@ -31,6 +31,7 @@ pub(crate) struct Puller {
     pub digest: String,
     pub account: String,
     /// The subject of the OIDC token, such as a Pod's service account. Empty for other logins.
+    /// For a drill's read, it ends with `(drill)`.
     pub subject: String,
 }
 

@@ -1,14 +1,15 @@
-//! Tests the reads of real images during a drill, which must find faults and change nothing.
+//! Tests the reads of real images during a drill, which must find faults and repair nothing.
 
 use std::time::Duration;
 
 use reqwest::{Method, Response};
 use serde_json::{Value, json};
 
-use crate::harness::admin::put_user;
+use crate::harness::admin::{call, expect_ok, put_user};
 use crate::harness::client::{Client, Image, random_bytes, sha256};
 use crate::harness::cluster::{ADMIN_PASSWORD, Cluster};
 use crate::harness::commands::{json, output_text, run_async, run_line};
+use crate::harness::proxy::Proxy;
 use crate::harness::replicas::{REPOSITORY, blob_file};
 use crate::harness::wait::eventually;
 use crate::upstreams::{pull, push_to_origin, start_with_upstream};
@@ -19,6 +20,17 @@ async fn drill_read(client: &Client, path: &str) -> Response {
     let request = client.request(Method::GET, &format!("/v2/{path}"));
     let request = request.header("roadstead-drill", "true");
     request.send().await.unwrap()
+}
+
+/// Requires records of served and of refused reads, all of which are marked as a drill's.
+async fn assert_only_drill_reads_are_recorded(client: &Client, repository: &str) {
+    let path = format!("/api/v1/pulls/{repository}");
+    let pulls = client.json(&path).await.unwrap();
+    for list in ["pulls", "refused"] {
+        let rows = pulls[list].as_array().unwrap();
+        let is_marked = |row: &Value| row["subject"].as_str().unwrap().ends_with("(drill)");
+        assert!(!rows.is_empty() && rows.iter().all(is_marked), "{pulls}");
+    }
 }
 
 /// Adds a layer that the registry does not store.
@@ -86,13 +98,99 @@ async fn drill_fails_if_the_survivors_lack_a_layer_of_a_running_image() {
     assert!(failed["error"].to_string().contains(layer), "{failed}");
     assert_eq!(images["failures"][1]["image"], "team/app:blocked");
     assert!(!files[0].exists() && !files[1].exists(), "not repaired");
-    let pulls = client.json("/api/v1/pulls/team/app").await.unwrap();
-    assert_eq!(pulls["pulls"], json!([]), "{pulls}");
-    assert_eq!(pulls["refused"], json!([]), "{pulls}");
+    assert_only_drill_reads_are_recorded(&client, "team/app").await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_drill_read_needs_an_administrator_and_is_no_pull() {
+#[ignore = "slow"]
+async fn a_partition_drill_reads_real_images_at_the_isolated_region_and_the_shared_name() {
+    let cluster = Cluster::start_with(3, &[("ROADSTEAD_DRILLS__ENABLED", "true")]).await;
+    cluster.wait_healthy(TIMEOUT).await;
+    let client = cluster.client(0);
+    let intact = Image::new("intact", vec![random_bytes(1, 200 << 10)]);
+    let damaged = Image::new("damaged", vec![random_bytes(2, 200 << 10)]);
+    for (tag, image) in [("intact", &intact), ("damaged", &damaged)] {
+        assert_eq!(client.push("team/app", tag, image).await.unwrap(), 201);
+    }
+    let list = cluster.dir().join("images");
+    std::fs::write(&list, "team/app:intact\nteam/app:damaged").unwrap();
+    let report = format!("in-use report prod -f {}", list.display());
+    run_line(&cluster, &report, true);
+    let blobs = intact.blobs.iter().chain(&damaged.blobs);
+    let files = Vec::from_iter(blobs.map(|(digest, _)| blob_file(&cluster, 2, digest.hex())));
+    let layer = blob_file(&cluster, 2, damaged.blobs[1].0.hex());
+    eventually("r3 stores every blob", TIMEOUT, || async {
+        files.iter().all(|file| file.exists()).then_some(())
+    })
+    .await;
+    cluster.wait_healthy(TIMEOUT).await;
+    std::fs::remove_file(&layer).unwrap();
+
+    // This name stays with r3, so the drill also fails because its pushes do not fail over.
+    let name = Proxy::failing_over(&[cluster.registry(2)]).await;
+    let name = format!("http://{}", name.registry());
+    let line = format!(
+        "drill run partition --region r3 --confirm r3 --for 30s --max-write-outage 60s -o json --server {name},{}",
+        cluster.servers()
+    );
+    let output = run_async(&Vec::from_iter(line.split(' '))).await;
+    assert_eq!(output.status.code(), Some(1), "{}", output_text(&output));
+    let report = json(&output);
+    let images = &report["images"];
+    assert_eq!(images["pulled"], 1, "{report}");
+    assert_eq!(images["failed"], 1, "{report}");
+    assert_eq!(images["failures"][0]["image"], "team/app:damaged");
+    assert_eq!(images["failures"][0]["addresses"], json!(["r3"]));
+    // The name may take the whole fault to fail over, so its failure is no result.
+    let untested = report["not_tested"].to_string();
+    let check = format!("{name} serves real images");
+    assert!(untested.contains(&check), "{report}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_a_global_administrator_sees_the_images_of_a_report() {
+    let cluster = Cluster::start_with_accounts(3, &[]).await;
+    cluster.wait_healthy(TIMEOUT).await;
+    let admin = cluster.client(0);
+    let request = json!({"scenario": "leader-move", "region": "r2", "seconds": 60});
+    let started = expect_ok(call(&admin, Method::POST, "/api/v1/drills", &request).await);
+    let id = started["id"].as_str().unwrap();
+    let mut report = json!({
+        "id": id, "scenario": "leader-move", "region": "r2", "began_ms": 0, "seconds": 60,
+        "passed": false, "problems": ["an image failed"], "write_outage_ms": 0,
+        "write_outage_limit_ms": 0, "timeline": [], "regions": [],
+        "preconditions": [{"what": "accepted", "ok": true, "detail": "payroll/app:v1"}],
+    });
+    let failure = json!({
+        "image": "payroll/app:v1", "digest": "", "addresses": ["r1"],
+        "error": "404: payroll/app", "is_already_broken": false,
+    });
+    report["images"] = json!({
+        "source": "in-use", "total": 1, "selected": 1, "pulled": 0, "failed": 1,
+        "already_broken": 0, "not_tested": 0, "omitted_failures": 0, "failures": [failure],
+    });
+    let path = format!("/api/v1/drills/{id}/report");
+    expect_ok(call(&admin, Method::POST, &path, &report).await);
+    report["id"] = json!("d-refused");
+    report["unfinished"] = json!("refused");
+    report["problems"] = json!(["payroll/app:v1 could not be pulled"]);
+    expect_ok(call(&admin, Method::POST, "/api/v1/drills/attempts", &report).await);
+
+    let drills = admin.json("/api/v1/drills").await.unwrap();
+    assert_eq!(drills["reports"][1]["images"]["failures"][0], failure);
+    let password = "a password that is long enough";
+    put_user(&admin, "ann", password, &["shop:admin"]).await;
+    let user = admin.logged_in("ann", password);
+    let drills = user.json("/api/v1/drills").await.unwrap();
+    assert_eq!(drills["reports"][1]["images"]["omitted_failures"], 1);
+    let status = user.json("/api/v1/status").await.unwrap();
+    for response in [drills, status] {
+        assert!(!response.to_string().contains("payroll"), "{response}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_drill_read_needs_an_administrator_and_leaves_only_a_marked_record() {
     let cluster = Cluster::start_with_accounts(3, &[("ROADSTEAD_TEST__REPAIR", "off")]).await;
     cluster.wait_healthy(TIMEOUT).await;
     let image = Image::new("large", vec![random_bytes(1, 200 << 10)]);
@@ -139,10 +237,7 @@ async fn a_drill_read_needs_an_administrator_and_is_no_pull() {
     .await;
 
     assert!(!blob_file(&cluster, region, digest.hex()).exists());
-    let pulls = admin.json(&format!("/api/v1/pulls/{REPOSITORY}")).await;
-    let pulls = pulls.unwrap();
-    assert_eq!(pulls["pulls"], json!([]), "{pulls}");
-    assert_eq!(pulls["refused"], json!([]), "{pulls}");
+    assert_only_drill_reads_are_recorded(&admin, REPOSITORY).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

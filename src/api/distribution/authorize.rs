@@ -62,8 +62,8 @@ pub async fn authorize(
     Ok(repository)
 }
 
-/// Fails unless the caller may run drills, whose reads leave no pull record. Serving another caller's
-/// read as an ordinary pull would let a drill with the wrong login repair what it should detect.
+/// Fails unless the caller may run drills, whose reads do not count for retention. Serving another
+/// caller's read as an ordinary pull would let a drill with the wrong login repair what it should detect.
 fn check_may_drill(context: &RequestContext<'_>, name: &RepositoryName) -> Result<(), Failure> {
     let metadata = context.registry.metadata();
     let view = metadata.view();

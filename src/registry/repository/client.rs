@@ -13,7 +13,7 @@ pub(crate) struct ClientRequest {
     pub is_head: bool,
     /// If set, a manifest read does not count as a pull.
     pub is_probe: bool,
-    /// Set for a drill's read of a real image. It is no pull, changes nothing, contacts no upstream,
+    /// Set for a drill's read of a real image. It leaves only a pull record, contacts no upstream,
     /// and has no exemption from pull policies. It is authorized only with `*:admin`.
     pub is_drill: bool,
     /// Set if the client is another Roadstead, or its CLI.
@@ -24,11 +24,4 @@ pub(crate) struct ClientRequest {
     pub is_complete_only: bool,
     /// The unverified user name of a scanner that reads a manifest, in a registry without accounts.
     pub claimed_scanner: Option<AccountName>,
-}
-
-impl ClientRequest {
-    /// Returns whether a manifest read only tests the registry, and therefore is no pull.
-    pub fn is_test(&self) -> bool {
-        self.is_probe || self.is_drill
-    }
 }

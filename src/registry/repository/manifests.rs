@@ -32,6 +32,8 @@ use crate::util::budget::Budget;
 
 /// Bounds the size of a pull record.
 const MAX_SUBJECT_CHARS: usize = 400;
+/// Ends the subject in the pull record of a drill's read.
+const DRILL_MARKER: &str = "(drill)";
 
 /// The result of a read, and an optional warning for the client.
 type WithWarning<T> = (Read<T>, Option<String>);
@@ -83,7 +85,7 @@ impl Repository {
     /// and replication rules are not use.
     pub(crate) fn count_for_retention(&self, digest: &Digest) -> Result<(), Error> {
         let is_rule = matches!(self.principal.who, Who::Rule(_));
-        if !self.client.is_test() && !is_rule {
+        if !self.client.is_probe && !self.client.is_drill && !is_rule {
             let tracker = self.registry.pull_tracker();
             let has_others = !self.principal.ci_login().others.is_empty();
             let scanner = if has_others {
@@ -97,6 +99,8 @@ impl Repository {
     }
 
     /// Records that the caller has read a manifest or only its digest, or why it was refused.
+    ///
+    /// A drill's read is recorded too, because any administrator can send its header at any time.
     pub(crate) fn record_pull(
         &self,
         digest: &str,
@@ -104,7 +108,7 @@ impl Repository {
         last_address: Option<IpAddr>,
         refusal: Option<&str>,
     ) {
-        if self.client.is_test() {
+        if self.client.is_probe {
             return;
         }
         let last_at_ms = self.registry.metadata().wall_ms();
@@ -113,11 +117,18 @@ impl Repository {
             .ci_login()
             .subject
             .map(|it| format!("{it:.MAX_SUBJECT_CHARS$}"));
-        if let Some(reason) = refusal {
+        if refusal.is_some() {
             // Each client may have fallen back to an upstream, so each gets a row.
-            let client = subject
-                .or(last_address.map(|it| it.to_string()))
-                .unwrap_or_default();
+            subject = subject.or(last_address.map(|address| address.to_string()));
+        }
+        if self.client.is_drill {
+            subject = Some(match subject {
+                Some(client) => format!("{client} {DRILL_MARKER}"),
+                None => DRILL_MARKER.to_owned(),
+            });
+        }
+        if let Some(reason) = refusal {
+            let client = subject.unwrap_or_default();
             subject = Some(format!(
                 "{client}\0{:.MAX_SUBJECT_CHARS$}",
                 reason.replace('\0', "")
