@@ -47,6 +47,8 @@ pub(crate) struct DrillImage {
     pub manifests: Vec<String>,
     /// The digests of their configs and layers, except foreign layers.
     pub blobs: Vec<String>,
+    /// Whether the image has a platform that the registry does not store, and that `manifests` omits.
+    pub lacks_platforms: bool,
 }
 
 /// The results of reading real images. Each selected image is in exactly one of the four counts.
@@ -60,11 +62,14 @@ pub(crate) struct ImageChecks {
     pub selected: u64,
     /// The images that every address served before and during the fault.
     pub pulled: u64,
+    /// Those of `pulled` that have a platform that the registry does not store, and the drill did not read.
+    #[serde(default)]
+    pub lacking_platforms: u64,
     /// The images that an address served before the fault, but not during it.
     pub failed: u64,
     /// The other images that an address did not serve before the fault.
     pub already_broken: u64,
-    /// The other images, of which some read did not finish in time.
+    /// The other images, of which some read did not finish in time, or was rejected with 401 or 429.
     pub not_tested: u64,
     /// The failed images, and then those that were already broken.
     pub failures: Vec<ImageFailure>,
@@ -100,6 +105,10 @@ impl ImageChecks {
             "{} of {} pulled during the fault",
             self.pulled, self.selected
         );
+        if self.lacking_platforms > 0 {
+            let count = self.lacking_platforms;
+            text += &format!(" ({count} of them only for the platforms that the registry stores)");
+        }
         for (count, state) in [
             (self.failed, "FAILED"),
             (self.already_broken, "already broken"),

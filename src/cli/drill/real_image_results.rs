@@ -8,6 +8,8 @@ use crate::api::types::{DrillImage, DrillImages, ImageChecks, ImageFailure};
 use crate::cli::drill::guarantees::{Checks, TOO_SHORT_HINT};
 use crate::model::drill_checks::{Kind, Subject};
 
+/// Describes the check of a drill that reads no real image.
+pub const REAL_IMAGES_CHECK: &str = "real images can be pulled during the fault";
 /// The space for failures in a stored report, which may have 64 KiB in all.
 const MAX_FAILURES_BYTES: usize = 32 << 10;
 const MAX_ERROR_CHARS: usize = 300;
@@ -18,6 +20,8 @@ pub enum Read {
     Unfinished,
     Served,
     Failed(String),
+    /// The address rejected the drill's login or its request rate, which says nothing about the image.
+    Rejected,
 }
 
 /// The results at one address, in the order of the selected images.
@@ -35,6 +39,7 @@ pub fn judge(checks: &mut Checks, selection: &DrillImages, reads: &[AddressReads
         total: selection.total,
         selected: selection.images.len() as u64,
         pulled: 0,
+        lacking_platforms: 0,
         failed: 0,
         already_broken: 0,
         not_tested: 0,
@@ -49,7 +54,10 @@ pub fn judge(checks: &mut Checks, selection: &DrillImages, reads: &[AddressReads
         match (&failed, &broken) {
             (Some(_), _) => images.failed += 1,
             (None, Some(_)) => images.already_broken += 1,
-            _ if !reads.is_empty() && reads.iter().all(is_served) => images.pulled += 1,
+            _ if !reads.is_empty() && reads.iter().all(is_served) => {
+                images.pulled += 1;
+                images.lacking_platforms += u64::from(image.lacks_platforms);
+            }
             _ => images.not_tested += 1,
         }
         failures.extend(failed.into_iter().chain(broken));
@@ -66,6 +74,11 @@ pub fn judge(checks: &mut Checks, selection: &DrillImages, reads: &[AddressReads
     }
     for address in reads {
         judge_address(checks, address);
+    }
+    if selection.images.is_empty() {
+        let reason = "no image is reported as in use or was recently pulled; pull one, wait two \
+                      minutes, and repeat the drill";
+        checks.skip(REAL_IMAGES_CHECK, reason);
     }
     if images.already_broken > 0 {
         checks.skip(
@@ -91,7 +104,7 @@ fn failure(
         };
         match &results[index] {
             Read::Failed(error) => Some((address.subject.name().to_owned(), error)),
-            Read::Served | Read::Unfinished => None,
+            Read::Served | Read::Unfinished | Read::Rejected => None,
         }
     }));
     let (_, error) = errors.first()?;
@@ -117,9 +130,17 @@ fn judge_address(checks: &mut Checks, address: &AddressReads) {
     let served = address.during.iter().filter(|read| **read == Read::Served);
     let served = served.count();
     let unfinished = address.during.len() - failed - broken - served;
+    let reads = address.before.iter().chain(&address.during);
+    let rejected = reads.filter(|read| **read == Read::Rejected).count();
     if failed > 0 {
         let reason = format!("{failed} image(s) pulled before the fault, but not during it");
         checks.record(id, Err(reason));
+    } else if rejected > 0 {
+        let reason = format!(
+            "the reads of {rejected} image(s) were rejected with 401 or 429; run the drill with a \
+             robot account's secret"
+        );
+        checks.skip(id, reason);
     } else if unfinished > 0 {
         let reason = format!("{unfinished} image(s) were not read in time; {TOO_SHORT_HINT}");
         checks.skip(id, reason);
@@ -134,14 +155,16 @@ mod tests {
     use crate::api::types::ImageSource;
 
     /// Judges one history for each address, with a character for each image: served throughout (`+`),
-    /// failed during the fault (`-`) or before it (`x`), and unfinished during (`?`) or before it (`.`).
+    /// failed during the fault (`-`) or before it (`x`), rejected during (`!`) or before it (`#`), and
+    /// unfinished during (`?`) or before it (`.`). The fifth image lacks a platform.
     fn judged(histories: &[&str]) -> (ImageChecks, Checks) {
-        let image = |number| DrillImage {
+        let image = |number: usize| DrillImage {
             repository: "team/app".to_owned(),
             reference: format!("v{number}"),
             digest: format!("sha256:{number:064}"),
             manifests: Vec::new(),
             blobs: Vec::new(),
+            lacks_platforms: number == 4,
         };
         let selection = DrillImages {
             is_supported: true,
@@ -155,6 +178,8 @@ mod tests {
                 '+' => (Read::Served, Read::Served),
                 '-' => (Read::Served, failed()),
                 'x' => (failed(), Read::Unfinished),
+                '!' => (Read::Served, Read::Rejected),
+                '#' => (Read::Rejected, Read::Unfinished),
                 '?' => (Read::Served, Read::Unfinished),
                 _ => (Read::Unfinished, Read::Unfinished),
             });
@@ -198,6 +223,33 @@ mod tests {
         }
         let (_, checks) = judged(&["++"]);
         assert!(checks.results[0].ok && checks.not_tested.is_empty());
+    }
+
+    #[test]
+    fn a_rejected_read_makes_an_image_neither_broken_nor_fine() {
+        let (images, checks) = judged(&["+!#"]);
+        assert_eq!((images.pulled, images.not_tested), (1, 2));
+        assert!(images.failures.is_empty() && checks.results.is_empty());
+        assert!(
+            checks.not_tested[0]
+                .detail
+                .contains("2 image(s) were rejected")
+        );
+    }
+
+    #[test]
+    fn a_drill_without_real_images_has_not_tested_them() {
+        let (_, checks) = judged(&["", ""]);
+        assert!(checks.results.is_empty());
+        assert_eq!(checks.not_tested.len(), 1);
+        assert_eq!(checks.not_tested[0].what, REAL_IMAGES_CHECK);
+    }
+
+    #[test]
+    fn the_summary_counts_the_images_with_unread_platforms() {
+        let (images, _) = judged(&["+++++"]);
+        let part = "5 of 5 pulled during the fault (1 of them only for the platforms";
+        assert!(images.summary().contains(part), "{}", images.summary());
     }
 
     #[test]

@@ -1,6 +1,6 @@
 //! Reads the images that production runs, before and during the fault of a drill.
 //!
-//! The reads carry [`DRILL_HEADER`], so that they change nothing in the cluster. They have their own
+//! The reads carry [`DRILL_HEADER`], so that they leave nothing but a pull record. They have their own
 //! connections and a low concurrency, and never prolong or end the fault, so that the drill's timing
 //! checks do not depend on them.
 
@@ -20,7 +20,7 @@ use crate::cli::connection::Connection;
 use crate::cli::drill::guarantees::{Checks, seconds};
 use crate::cli::drill::image_probe::Operation;
 use crate::cli::drill::probe::is_expected;
-use crate::cli::drill::real_image_results::{AddressReads, Read, judge};
+use crate::cli::drill::real_image_results::{AddressReads, REAL_IMAGES_CHECK, Read, judge};
 use crate::cli::drill::servers::Server;
 use crate::client::{Client, Failure, error_chain};
 use crate::model::drill_checks::{DRILL_HEADER, DRILL_READ_BYTES};
@@ -102,7 +102,7 @@ impl RealImages {
         let Some(selection) = &self.selection else {
             let reason = "a node of the previous release would count the reads as pulls; upgrade \
                           every node, and run `roadstead upgrade finalize`";
-            checks.skip("real images can be pulled during the fault", reason);
+            checks.skip(REAL_IMAGES_CHECK, reason);
             return None;
         };
         let reads = Vec::from_iter(self.readers.iter().map(|reader| AddressReads {
@@ -150,7 +150,11 @@ impl Reader {
                     return;
                 };
                 if started >= grace_end {
-                    results.borrow_mut()[index] = Read::Failed(error);
+                    let result = &mut results.borrow_mut()[index];
+                    // A rejected retry must not hide that the first attempt failed.
+                    if *result == Read::Unfinished || error != Read::Rejected {
+                        *result = error;
+                    }
                     failures += 1;
                 }
                 if failures == MAX_ATTEMPTS {
@@ -163,12 +167,13 @@ impl Reader {
         reads.buffer_unordered(CONCURRENT_IMAGES).count().await;
     }
 
-    /// Reads the parts of `image` whose URLs are not in `served` yet, and adds them to it.
+    /// Reads the parts of `image` whose URLs are not in `served` yet, and adds them to it. The error is
+    /// the result of the first part that is not served.
     async fn read_image(
         &self,
         image: &DrillImage,
         served: &RefCell<HashSet<String>>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Read> {
         let base = format!("{}/v2/{}", self.server.url, image.repository);
         let manifests = [&image.reference].into_iter().chain(&image.manifests);
         let manifests = manifests.map(|reference| (format!("{base}/manifests/{reference}"), false));
@@ -177,7 +182,9 @@ impl Reader {
         for (url, is_blob) in Vec::from_iter(manifests.chain(blobs)) {
             if !served.borrow().contains(&url) {
                 let read = timeout(REQUEST_TIMEOUT, self.get(&url, is_blob)).await;
-                read.map_err(|_| format!("no response within {}", seconds(REQUEST_TIMEOUT)))??;
+                read.map_err(|_| {
+                    Read::Failed(format!("no response within {}", seconds(REQUEST_TIMEOUT)))
+                })??;
                 served.borrow_mut().insert(url);
             }
         }
@@ -185,9 +192,9 @@ impl Reader {
     }
 
     /// Reads a manifest, or the start of a blob.
-    async fn get(&self, url: &str, is_blob: bool) -> Result<(), String> {
+    async fn get(&self, url: &str, is_blob: bool) -> Result<(), Read> {
         // The URL of a redirect to a bucket has a signature, which must not end up in the report.
-        let describe = |error: reqwest::Error| error_chain(&error.without_url());
+        let describe = |error: reqwest::Error| Read::Failed(error_chain(&error.without_url()));
         let mut request = self.client.request(Method::GET, url);
         request = request.header(DRILL_HEADER, "true");
         if is_blob {
@@ -200,14 +207,90 @@ impl Reader {
             StatusCode::OK | StatusCode::PARTIAL_CONTENT => {
                 response.bytes().await.map(drop).map_err(describe)
             }
-            status if response.url().as_str() != url => Err(format!("{status} after a redirect")),
+            status if response.url().as_str() != url => {
+                Err(Read::Failed(format!("{status} after a redirect")))
+            }
+            StatusCode::UNAUTHORIZED | StatusCode::TOO_MANY_REQUESTS => Err(Read::Rejected),
             status => {
                 let body: serde_json::Value = response.json().await.unwrap_or_default();
-                Err(match body["errors"][0]["message"].as_str() {
+                Err(Read::Failed(match body["errors"][0]["message"].as_str() {
                     Some(message) => format!("{}: {message}", status.as_u16()),
                     None => status.to_string(),
-                })
+                }))
             }
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use tokio::io::{AsyncBufReadExt, AsyncWriteExt, BufReader};
+    use tokio::net::TcpListener;
+
+    use super::*;
+    use crate::client::Credential;
+
+    /// Reads one image at `listener`, whose failures count after `grace`.
+    async fn read_at(listener: &TcpListener, grace: Duration) -> Read {
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let http = reqwest::Client::builder().no_proxy().tls_certs_only([]);
+        let client = Client::new(
+            http.build().unwrap(),
+            vec![url.clone()],
+            vec![Credential::None],
+        );
+        let reader = Reader::new(client, &Server::of_region(&url, "r1"), 1);
+        let images = [DrillImage {
+            repository: "app".to_owned(),
+            reference: "v1".to_owned(),
+            digest: String::new(),
+            manifests: Vec::new(),
+            blobs: Vec::new(),
+            lacks_platforms: false,
+        }];
+        let grace_end = Instant::now() + grace;
+        reader
+            .read_all(images.iter().enumerate(), &reader.during, grace_end)
+            .await;
+        reader.during.take().remove(0)
+    }
+
+    /// Responds to one request with each of `statuses`.
+    async fn respond(listener: &TcpListener, statuses: &[u16]) {
+        for status in statuses {
+            let (mut stream, _) = listener.accept().await.unwrap();
+            let mut lines = BufReader::new(&mut stream).lines();
+            while !lines.next_line().await.unwrap().unwrap().is_empty() {}
+            let response =
+                format!("HTTP/1.1 {status} X\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
+            stream.write_all(response.as_bytes()).await.unwrap();
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_read_that_hangs_fails_unless_it_started_during_a_failover() {
+        let silent = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        for (grace, attempts) in [(Duration::ZERO, 2), (Duration::from_secs(1), 3)] {
+            let started = Instant::now();
+            let expected = Read::Failed("no response within 8.0 s".to_owned());
+            assert_eq!(read_at(&silent, grace).await, expected);
+            let elapsed = started.elapsed();
+            assert_eq!(elapsed.as_secs() / REQUEST_TIMEOUT.as_secs(), attempts);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_rejected_login_or_rate_is_no_result_of_the_image() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        for (statuses, expected) in [
+            ([401, 429], Read::Rejected),
+            ([429, 200], Read::Served),
+            ([429, 403], Read::Failed("403 Forbidden".to_owned())),
+            ([404, 429], Read::Failed("404 Not Found".to_owned())),
+        ] {
+            let read = read_at(&listener, Duration::ZERO);
+            let (result, ()) = tokio::join!(read, respond(&listener, &statuses));
+            assert_eq!(result, expected, "{statuses:?}");
         }
     }
 }

@@ -114,6 +114,7 @@ fn describe(view: &View, name: &ImageName) -> io::Result<DrillImage> {
     let mut pending = Vec::from_iter(digest.clone());
     let mut manifests = BTreeSet::new();
     let mut blobs = BTreeSet::new();
+    let mut lacks_platforms = false;
     while let Some(next) = pending.pop() {
         if !manifests.insert(next.to_string()) {
             continue;
@@ -126,7 +127,9 @@ fn describe(view: &View, name: &ImageName) -> io::Result<DrillImage> {
         };
         let layers = manifest.blobs.iter().filter(|blob| !blob.is_foreign());
         blobs.extend(layers.map(|blob| blob.digest.to_string()));
-        pending.extend(platforms(view, &name.repository, &manifest, &stored.bytes)?);
+        let (children, is_partial) = platforms(view, &name.repository, &manifest, &stored.bytes)?;
+        pending.extend(children);
+        lacks_platforms |= is_partial;
     }
     Ok(DrillImage {
         repository: name.repository.to_string(),
@@ -134,17 +137,19 @@ fn describe(view: &View, name: &ImageName) -> io::Result<DrillImage> {
         digest: digest.as_ref().map(Digest::to_string).unwrap_or_default(),
         manifests: Vec::from_iter(manifests),
         blobs: Vec::from_iter(blobs),
+        lacks_platforms,
     })
 }
 
-/// Returns the children of an index that a drill reads. A cached or imported index has only the
-/// platforms that are needed. If it has none, all are returned, so that the image counts as broken.
+/// Returns the children of an index that a drill reads, and whether they omit a platform. A cached or
+/// imported index has only the platforms that are needed. If it has none, all are returned, so that the
+/// image counts as broken.
 fn platforms(
     view: &View,
     repository: &RepositoryName,
     index: &Manifest,
     bytes: &[u8],
-) -> io::Result<Vec<Digest>> {
+) -> io::Result<(Vec<Digest>, bool)> {
     // No runtime pulls an attestation, which names no platform.
     let mut children = Vec::from_iter(platform_children(bytes).into_iter().map(|(child, _)| child));
     if children.is_empty() {
@@ -157,7 +162,11 @@ fn platforms(
             stored.push(child.clone());
         }
     }
-    Ok(if stored.is_empty() { children } else { stored })
+    if stored.is_empty() {
+        return Ok((children, false));
+    }
+    let is_partial = stored.len() < children.len();
+    Ok((stored, is_partial))
 }
 
 #[cfg(test)]
@@ -177,6 +186,7 @@ mod tests {
                     reference,
                     digest: String::new(),
                     manifests: Vec::new(),
+                    lacks_platforms: false,
                 })
             };
             sample(names.collect(), describe).unwrap().len()
