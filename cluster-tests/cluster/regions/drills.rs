@@ -7,6 +7,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use crate::harness::admin::put_policy;
 use crate::harness::client::Image;
 use crate::harness::cluster::{ADMIN_PASSWORD, Cluster};
 use crate::harness::commands::{command, expect_success, json, output_text, roadstead, run_async};
@@ -292,6 +293,48 @@ async fn drill_is_rejected_when_disabled_or_a_region_is_down() {
     assert_eq!(history["running"], Value::Null, "no drill was started");
 }
 
+/// Returns whether a drill of r1 passes the precondition on replicas.
+async fn has_replicas_elsewhere(cluster: &Cluster) -> bool {
+    let servers = cluster.servers();
+    let line = format!("drill plan region-down --region r1 -o json --server {servers}");
+    let plan = json(&run_async(&Vec::from_iter(line.split(' '))).await);
+    let mut checks = plan["checks"].as_array().unwrap().iter();
+    let found = checks.find(|check| check["what"] == "every blob has a replica in another region");
+    found.unwrap()["ok"] == true
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn steady_pushes_block_no_drill_but_a_blob_that_stays_in_one_region_does() {
+    let cluster = cluster().await;
+    let client = cluster.client(0);
+    put_policy(&client, "fast", serde_json::json!({"ack": 1})).await;
+    let pushing = async {
+        for number in 0..u32::MAX {
+            let image = Image::small(&number.to_string());
+            assert_eq!(client.push("fast/app", "v1", &image).await.unwrap(), 201);
+        }
+    };
+    let planning = async {
+        for _ in 0..3 {
+            assert!(has_replicas_elsewhere(&cluster).await);
+        }
+    };
+    tokio::select! {
+        () = pushing => unreachable!("the pushes outlast the plans"),
+        () = planning => {}
+    }
+    put_policy(
+        &client,
+        "single",
+        serde_json::json!({"ack": 1, "copies": 1}),
+    )
+    .await;
+    let image = Image::small("single");
+    assert_eq!(client.push("single/app", "v1", &image).await.unwrap(), 201);
+    assert!(!has_replicas_elsewhere(&cluster).await);
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn maintenance_transfers_leadership_and_fails_health_check() {
     let cluster = cluster().await;
@@ -395,7 +438,7 @@ async fn drill_fails_unless_the_shared_name_fails_over() {
     let line = format!("{line} http://{}", cluster.registry(other)).replace("15s", "3s");
     let report = expect_success(&run_async(&Vec::from_iter(line.split(' '))).await);
     assert_eq!(report["unmeasured_regions"].as_array().unwrap().len(), 2);
-    for part in ["region-down passed with 2 check(s) not tested", &warning] {
+    for part in ["region-down passed with 3 check(s) not tested", &warning] {
         assert!(status().contains(part), "{part}: {}", status());
     }
 }

@@ -22,15 +22,16 @@ use crate::api::endpoints::{
 };
 use crate::api::types::{
     DrillEvent, DrillPlan, DrillQuery, DrillReport, DrillStarted, GoOn, Scenario, ScenariosQuery,
-    State, Status,
+    Status,
 };
 use crate::cli::connection::{Connection, is_loopback};
+use crate::cli::drill::catch_up::CatchUp;
 use crate::cli::drill::cleanup::clean_up;
 use crate::cli::drill::evidence::{Evidence, stop_signal};
 use crate::cli::drill::failures::failures;
 use crate::cli::drill::guarantees::Checks;
 use crate::cli::drill::limits::{Ending, Limits};
-use crate::cli::drill::partial::{PartialProbes, is_relayed};
+use crate::cli::drill::partial::PartialProbes;
 use crate::cli::drill::plan::{ScenarioArgs, check_preflight};
 use crate::cli::drill::probe::{Images, Measurements, Probe};
 use crate::cli::drill::real_images::RealImages;
@@ -50,8 +51,6 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const LEAD_TIME: Duration = Duration::from_secs(2);
 /// How long the region has to catch up after the fault is lifted.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(240);
-/// A region has caught up once it is fewer than this many log entries behind.
-const MAX_LAG: u64 = 50;
 /// A real failure must appear in this many consecutive statuses, because a busy node can miss one.
 const MIN_FAILED_POLLS: u32 = 3;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -376,7 +375,12 @@ impl Drill<'_> {
             }
         };
         let deadline = Instant::now() + CATCH_UP_TIMEOUT;
-        while !self.has_caught_up().await {
+        let mut catch_up = CatchUp::default();
+        loop {
+            let status = self.status().await;
+            if status.is_some_and(|status| catch_up.is_complete(&status, plan)) {
+                break;
+            }
             if Instant::now() > deadline {
                 // `unhealed` is the exit status for a fault that may still be in effect.
                 return Err(Failure::unhealed(
@@ -401,24 +405,6 @@ impl Drill<'_> {
     async fn status(&self) -> Option<Status> {
         let client = self.client.clone().with_timeout(STATUS_TIMEOUT);
         Some(client.send(GetStatus {}).await.ok()?.status)
-    }
-
-    /// Returns whether the drill's regions are up to date, and the status shows no trace of the fault.
-    async fn has_caught_up(&self) -> bool {
-        let Some(status) = self.status().await else {
-            return false;
-        };
-        let plan = &self.started.plan;
-        let mut names = [&plan.region].into_iter().chain(&plan.peer_region);
-        let has_recovered = |name: &String| {
-            let region = status.regions.iter().find(|region| region.name == *name);
-            region.is_some_and(|region| {
-                region.active_node_state() == State::Up
-                    && region.lag < MAX_LAG
-                    && !region.has_stalled_disk()
-            })
-        };
-        status.leader.is_some() && names.all(has_recovered) && !is_relayed(&status, plan)
     }
 
     /// Adds leader changes and new failures to the timeline, and detects real failures. Never returns.

@@ -1,6 +1,7 @@
 //! `roadstead drill`: injects a failure into a region, link or disk, and measures the impact on clients.
 
 mod baseline;
+mod catch_up;
 mod cleanup;
 mod command;
 mod evidence;

@@ -9,3 +9,4 @@ pub mod maintenance;
 pub mod plan;
 mod running;
 mod schedule;
+mod single_copies;

@@ -12,6 +12,7 @@ use crate::api::admin::call::{
     unpullable_in_use,
 };
 use crate::api::admin::drills::running::{HINT, MAX_OUTAGE_SECONDS, running};
+use crate::api::admin::drills::single_copies::count_single_copies;
 use crate::api::endpoints::PlanDrill;
 use crate::api::types;
 use crate::api::types::{
@@ -65,6 +66,9 @@ pub async fn make_plan(
     let peer = peer.map(|name| find_region(&status, name)).transpose()?;
     let mut checks = cluster_checks(&inputs, &status);
     checks.extend(scenario_checks(&inputs, request, region, peer, &status));
+    if request.scenario.partitions_region() {
+        checks.push(replica_check(api, &inputs, request, &region.name).await?);
+    }
     let is_storage_only = request.scenario == Scenario::StalledDisk;
     if request.scenario.partitions_region() || is_storage_only {
         let outage = Outage {
@@ -163,20 +167,11 @@ fn scenario_checks(
     status: &Status,
 ) -> Vec<DrillCheck> {
     match request.scenario {
-        Scenario::LeaderMove | Scenario::RegionDrain => vec![quorum_check(inputs, region, status)],
-        Scenario::Partition | Scenario::RegionDown => {
-            let name = &region.name;
-            // A blob that no region has is unavailable with or without the drill.
-            let lost = inputs.outage_of(name).nodes;
-            let (unserved, _) = inputs.serving().cost(&inputs.placements, &lost);
-            vec![
-                quorum_check(inputs, region, status),
-                check(
-                    "every blob has a replica in another region",
-                    unserved == 0 || request.accept_single_copies,
-                    format!("blobs without one: {unserved}; see `roadstead risk --lose {name}`"),
-                ),
-            ]
+        Scenario::LeaderMove
+        | Scenario::RegionDrain
+        | Scenario::Partition
+        | Scenario::RegionDown => {
+            vec![quorum_check(inputs, region, status)]
         }
         Scenario::BrokenLink => vec![check(
             "a third region can relay the traffic",
@@ -189,6 +184,26 @@ fn scenario_checks(
         }
         Scenario::StalledDisk => vec![blobs_check("the region stores blobs", [region].into_iter())],
     }
+}
+
+/// Checks that the other regions can serve every blob. Counts the others even if the request accepts them.
+async fn replica_check(
+    api: &Api,
+    inputs: &StatusInputs,
+    request: &DrillRequest,
+    region: &str,
+) -> Result<DrillCheck, ApiError> {
+    let count = count_single_copies(api, inputs, region).await?;
+    let detail = format!("blobs without one: {count}; see `roadstead risk --lose {region}`");
+    if count > 0 && request.accept_single_copies {
+        let description = "the outage of blobs without a replica in another region is accepted";
+        return Ok(DrillCheck {
+            ok: true,
+            ..check(description, false, detail)
+        });
+    }
+    let description = "every blob has a replica in another region";
+    Ok(check(description, count == 0, detail))
 }
 
 /// Names the reported images that depend on `region`, even if the request accepts their outage.
