@@ -34,6 +34,7 @@ faults! {
     IgnoresReceiptsAfterRestart: "registry::gc::passes::tests::pins_all_files_after_restart",
     // A node may drop its replica although too few others remain.
     ReleasesWithoutReplicaCheck: "state::machine::tests::residency::narrowing_regions_releases_outside_replicas",
+    RemovesBelowAck: "state::machine::tests::all_copies::removal_keeps_the_replicas_that_a_policy_names",
     CountsSharedStoresSeparately: "state::machine::tests::shared_stores::push_needs_receipts_from_distinct_stores",
     EvictsReplicas: "registry::placement::eviction::tests::never_evicts_replicas_or_needed_copies",
     // An unreferenced blob keeps its list of holders, the nodes recorded as storing it.

@@ -7,6 +7,7 @@ use serde_json::json;
 use crate::harness::admin::put_policy;
 use crate::harness::client::Image;
 use crate::harness::cluster::Cluster;
+use crate::harness::commands::run_line;
 use crate::harness::replicas::blob_file;
 use crate::harness::wait::eventually;
 
@@ -66,4 +67,33 @@ async fn fourth_region_receives_every_allowed_image_and_its_absence_harms_nobody
     .await;
     let excluded = blob_file(&cluster, fourth, resident.blobs[0].0.hex());
     assert!(!excluded.exists(), "the policy excludes r4");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn absent_region_does_not_block_the_removal_of_another() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.allow_error("permanently removed");
+    for name in ["r2", "r3", "r4"] {
+        cluster.add_region(name, "learner").await;
+    }
+    cluster.wait_ready(TIMEOUT).await;
+    cluster.wait_healthy(TIMEOUT).await;
+    cluster.kill(3);
+    let image = push(&cluster, "app").await;
+    eventually("the image has three replicas", TIMEOUT, || async {
+        (cluster.status(0).await?["under_replicated_blobs"] == 0).then_some(())
+    })
+    .await;
+
+    let output = run_line(&cluster, "region remove r3 --grace 0s --timeout 1m", true);
+    let blobs = image.blobs.len();
+    let warning = format!("{blobs} blob(s) will have fewer than three replicas until r4");
+    assert!(output.contains(&warning), "{output}");
+    cluster.wait_for_exit(2, TIMEOUT).await;
+    assert!(has_files(&cluster, 0, &image) && has_files(&cluster, 1, &image));
+    let status = cluster.status(0).await.unwrap();
+    assert_eq!(status["under_replicated_blobs"], blobs);
+    let mut conditions = status["conditions"].as_array().unwrap().iter();
+    let is_reported = conditions.any(|condition| condition["code"] == "under_replicated");
+    assert!(is_reported, "{status}");
 }

@@ -9,6 +9,10 @@ pub(crate) const ALL_COPIES: u32 = 255;
 /// The number of replicas below which a blob with `copies=all` is under-replicated.
 pub(crate) const DURABLE_COPIES: u32 = 3;
 
+/// The fewest replicas that a removal leaves of a blob with `copies=all`. A cluster of three regions
+/// keeps as many, so a further region that is behind blocks no removal.
+pub(crate) const COPIES_AFTER_REMOVAL: u32 = DURABLE_COPIES - 1;
+
 /// Returns the number of replicas below which a blob with this `copies` value is under-replicated.
 pub(crate) fn required_copies(copies: u32) -> u32 {
     match copies {

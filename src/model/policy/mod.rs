@@ -34,7 +34,9 @@ pub(crate) mod vulnerabilities;
 
 pub(crate) use admission::Admission;
 pub(crate) use candidate::{Candidate, PULL_RESOLUTION_MS, PullCoverage, RankClass};
-pub(crate) use copies::{ALL_COPIES, DURABLE_COPIES, format_copies, required_copies};
+pub(crate) use copies::{
+    ALL_COPIES, COPIES_AFTER_REMOVAL, DURABLE_COPIES, format_copies, required_copies,
+};
 pub(crate) use delegate::Delegate;
 pub(crate) use effective::Effective;
 pub use effective::{Defaults, resolve};

@@ -13,7 +13,8 @@
 //! (invariant A20).
 //!
 //! `copies=all` is a requirement of three replicas. Only `CopyRules::is_backfilled_in` knows about
-//! the further ones, so a region that lacks them affects no decision about durability.
+//! the further ones, so a region that lacks them affects no decision about durability. A removal
+//! may leave fewer, which `CopyRules::repair_candidates_with_all_as` evaluates.
 
 use std::collections::BTreeSet;
 
@@ -77,9 +78,9 @@ impl Effective {
 /// The combined replica requirements of all repositories that link a blob.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReplicaRequirements {
-    /// The highest replica count among prefix policies that set no regions, or 0 if there is none.
+    /// The highest numeric `copies` among prefix policies that set no regions, or 0 if there is none.
     by_prefix: u32,
-    /// Whether one of those policies sets `copies=all`, which counts as three in `by_prefix`.
+    /// Whether one of those policies sets `copies=all`.
     all_by_prefix: bool,
     /// Whether every link has a prefix requirement, so the registry-wide one does not apply.
     only_by_prefix: bool,
@@ -100,11 +101,8 @@ impl ReplicaRequirements {
         };
         for entry in &blob.wanted {
             match stored_regions(&entry.regions) {
-                None => {
-                    let required = required_copies(entry.copies);
-                    requirements.by_prefix = requirements.by_prefix.max(required);
-                    requirements.all_by_prefix |= entry.copies == ALL_COPIES;
-                }
+                None if entry.copies == ALL_COPIES => requirements.all_by_prefix = true,
+                None => requirements.by_prefix = requirements.by_prefix.max(entry.copies),
                 Some(regions) => requirements.regional.push((entry.copies, regions)),
             }
         }
@@ -113,6 +111,11 @@ impl ReplicaRequirements {
 
     pub fn has_regions(&self) -> bool {
         !self.regional.is_empty()
+    }
+
+    /// Returns whether a prefix policy sets `copies` without restricting regions.
+    fn has_count(&self) -> bool {
+        self.by_prefix > 0 || self.all_by_prefix
     }
 
     fn header_byte(&self) -> u8 {
@@ -128,9 +131,10 @@ impl ReplicaRequirements {
 
     /// Encodes requirements that restrict no regions. Returns 0 if no prefix sets a count.
     pub(crate) fn to_byte(&self) -> u8 {
-        match self.by_prefix {
-            0 => 0,
-            _ => self.header_byte(),
+        if self.has_count() {
+            self.header_byte()
+        } else {
+            0
         }
     }
 
@@ -188,7 +192,7 @@ impl CopyRules {
         requirements: &'a ReplicaRequirements,
     ) -> impl Iterator<Item = (u32, &'a Regions)> {
         let is_default = !requirements.only_by_prefix
-            || requirements.by_prefix == 0 && requirements.regional.is_empty();
+            || !requirements.has_count() && requirements.regional.is_empty();
         let by_default = is_default.then_some((self.copies, &self.regions));
         let by_prefix =
             (requirements.by_prefix > 0).then_some((requirements.by_prefix, &self.regions));
@@ -244,11 +248,35 @@ impl CopyRules {
         live: &BTreeSet<RegionName>,
         max_copies: u32,
     ) -> Option<BTreeSet<RegionName>> {
+        let required = |copies: u32| required_copies(copies).min(max_copies);
+        self.candidates(requirements, live, required)
+    }
+
+    /// Like [`CopyRules::repair_candidates`], but `copies=all` requires `replicas` instead of three.
+    pub(crate) fn repair_candidates_with_all_as(
+        &self,
+        requirements: &ReplicaRequirements,
+        live: &BTreeSet<RegionName>,
+        replicas: u32,
+    ) -> Option<BTreeSet<RegionName>> {
+        let required = |copies: u32| match copies {
+            ALL_COPIES => replicas,
+            number => number,
+        };
+        self.candidates(requirements, live, required)
+    }
+
+    /// `required` maps a `copies` value to the number of replicas that it requires.
+    fn candidates(
+        &self,
+        requirements: &ReplicaRequirements,
+        live: &BTreeSet<RegionName>,
+        required: impl Fn(u32) -> u32,
+    ) -> Option<BTreeSet<RegionName>> {
         let mut candidates = BTreeSet::new();
         for (copies, regions) in self.resolved_requirements(requirements) {
             let eligible = self.data_regions_in(regions);
-            let required = required_copies(copies).min(max_copies);
-            let needed = eligible.len().min(required as usize);
+            let needed = eligible.len().min(required(copies) as usize);
             let target = self.stores.target(&eligible, needed);
             let held = || live.iter().filter(|region| regions.has(region));
             if !target.is_met_by(held()) {
@@ -394,6 +422,21 @@ mod tests {
         count(&mut blob, None, Some(&demand(4, "")));
         assert!(is_backfilled(&blob, 1));
         assert_eq!(copies(&blob, 1), 4);
+    }
+
+    #[test]
+    fn placement_key_tells_all_from_three() {
+        let is_met_by_two = |demands: &[u32]| {
+            let mut blob = new_blob();
+            for copies in demands {
+                count(&mut blob, None, Some(&demand(*copies, "")));
+            }
+            let stored = ReplicaRequirements::from_byte(ReplicaRequirements::of(&blob).to_byte());
+            let lacking = rules(5, "*").repair_candidates_with_all_as(&stored, &set("r1,r2"), 2);
+            lacking.is_none()
+        };
+        assert!(is_met_by_two(&[ALL_COPIES]));
+        assert!(!is_met_by_two(&[ALL_COPIES, 3]));
     }
 
     #[test]

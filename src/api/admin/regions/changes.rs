@@ -13,7 +13,9 @@ use axum::extract::{Path, Query, State};
 use crate::api::admin::call::{Api, ApiError, ApiResult, Body, Caller, Route, gather, route};
 use crate::api::admin::regions::join_tokens::revoke_all;
 use crate::api::admin::regions::node::{HINT, member_node, unfinished_pushes};
-use crate::api::admin::regions::removal::{Obstacle, QUORUM_HINT, plan_removal};
+use crate::api::admin::regions::removal::{
+    Obstacle, QUORUM_HINT, check_remaining_replicas, plan_removal, under_replication_warning,
+};
 use crate::api::admin::regions::tolerance::tolerance;
 use crate::api::endpoints::{
     DrainRegion, PutRegionRole, RemoveRegion, RemoveStandby, ResumeRegion,
@@ -70,7 +72,8 @@ async fn drain(
         is_storage_only: true,
         ..inputs.outage_of(&name)
     };
-    let warnings = inputs.departure_warnings(&name, outage);
+    let mut warnings = inputs.departure_warnings(&name, outage);
+    warnings.extend(under_replication_warning(&api.metadata.view(), &node)?);
     caller.commit("region-drain", &name, detail, drain).await?;
     let mut response = change_response(
         &api.metadata.view().nodes()?,
@@ -187,6 +190,9 @@ async fn remove(
     // The state machine gives its own refusals, which the commit records in the audit log.
     if let Some(Obstacle::Outage(reason, hint)) = plan.obstacle {
         return Err(ApiError::conflict(reason, hint));
+    }
+    if !force {
+        check_remaining_replicas(&api.metadata.view(), &node, &inputs.serving())?;
     }
     let unfinished = unfinished_pushes(&api, &node).await;
     let remove = Command::Remove(pb::Remove {

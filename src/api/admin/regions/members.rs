@@ -18,7 +18,7 @@ use crate::api::types::{
     Drain, Region, RegionMember, Regions, Removal, RemovalPreviewQuery, Status,
 };
 use crate::model::topology::Role;
-use crate::state::query::NodeInfo;
+use crate::state::query::{NodeInfo, Serving};
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -32,9 +32,10 @@ async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Regions> {
     let inputs = gather(&api, caller.is_global_admin()).await?;
     let status = inputs.evaluate();
     let nodes = api.metadata.view().nodes()?;
+    let serving = inputs.serving();
     let mut regions = Vec::new();
     for region in &status.regions {
-        regions.push(member(&api, &status, region, &nodes).await?);
+        regions.push(member(&api, &status, region, &nodes, &serving).await?);
     }
     let mut registry_urls: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let mut witness_urls = BTreeMap::new();
@@ -68,10 +69,12 @@ async fn show(
     caller: Caller,
     Path(name): Path<String>,
 ) -> ApiResult<RegionMember> {
-    let status = gather(&api, caller.is_global_admin()).await?.evaluate();
+    let inputs = gather(&api, caller.is_global_admin()).await?;
+    let status = inputs.evaluate();
+    let serving = inputs.serving();
     let nodes = api.metadata.view().nodes()?;
     let region = find(&status, &name)?;
-    Ok(Json(member(&api, &status, region, &nodes).await?))
+    Ok(Json(member(&api, &status, region, &nodes, &serving).await?))
 }
 
 async fn preview_removal(
@@ -82,7 +85,8 @@ async fn preview_removal(
 ) -> ApiResult<Removal> {
     let inputs = gather(&api, caller.is_global_admin()).await?;
     let (status, nodes) = (inputs.evaluate(), api.metadata.view().nodes()?);
-    let member = member(&api, &status, find(&status, &name)?, &nodes).await?;
+    let serving = inputs.serving();
+    let member = member(&api, &status, find(&status, &name)?, &nodes, &serving).await?;
     let plan = plan_removal(&api, &inputs, &status, &name, force).await?;
     let reason = |(Obstacle::Outage(reason, _) | Obstacle::Rule(reason))| reason;
     Ok(Json(Removal {
@@ -105,13 +109,14 @@ async fn member(
     status: &Status,
     region: &Region,
     nodes: &[NodeInfo],
+    serving: &Serving,
 ) -> io::Result<RegionMember> {
     let region_nodes = nodes
         .iter()
         .filter(|node| node.region.as_str() == region.name);
     let active = region_nodes.min_by_key(|node| node.target_role() == Role::Standby);
     let drain = match active.filter(|active| active.is_leaving()) {
-        Some(active) => Some(drain_progress(api, active).await?),
+        Some(active) => Some(drain_progress(api, active, serving).await?),
         None => None,
     };
     Ok(RegionMember {
@@ -123,11 +128,11 @@ async fn member(
     })
 }
 
-async fn drain_progress(api: &Api, active: &NodeInfo) -> io::Result<Drain> {
+async fn drain_progress(api: &Api, active: &NodeInfo, serving: &Serving) -> io::Result<Drain> {
     let view = api.metadata.view();
     let grace_over_at = active.drained_at_ms.saturating_add(active.grace_ms);
     let under_replicated = if active.keeps_blobs() {
-        view.under_replicated_without(active.id)?
+        view.blobs_blocking_removal(active.id, serving)?
     } else {
         Default::default()
     };

@@ -2,6 +2,7 @@
 //! removal itself, forced or not, all use this plan.
 
 use std::collections::BTreeSet;
+use std::io;
 
 use crate::api::admin::call::{Api, ApiError};
 use crate::api::admin::regions::node::{describe_drill, member_node};
@@ -9,7 +10,8 @@ use crate::api::admin::regions::tolerance::tolerance_with_learner;
 use crate::api::types::{Status, Tolerance};
 use crate::health::StatusInputs;
 use crate::model::topology::NodeId;
-use crate::state::query::NodeInfo;
+use crate::state::View;
+use crate::state::query::{NodeInfo, Serving};
 
 /// A reason to refuse a removal.
 pub(super) enum Obstacle {
@@ -92,6 +94,9 @@ pub(super) async fn plan_removal(
     tolerance
         .warnings
         .extend(inputs.departure_warnings(name, change));
+    tolerance
+        .warnings
+        .extend(under_replication_warning(&view, &node)?);
     tolerance.warnings.extend(inputs.fallback_warnings(name));
     tolerance.warnings.extend(dependents(inputs, &node));
     tolerance.warnings.extend(describe_drill(&view, name)?);
@@ -104,6 +109,46 @@ pub(super) async fn plan_removal(
         tolerance,
         lost: (lost.0 + cached.0, lost.1 + cached.1),
     })
+}
+
+/// Describes the blobs that are under-replicated after a drain or removal of `node`, because
+/// neither waits for a region that is behind.
+pub(super) fn under_replication_warning(
+    view: &View,
+    node: &NodeInfo,
+) -> io::Result<Option<String>> {
+    let (blobs, regions) = view.left_under_replicated_by(node.id)?;
+    let names = Vec::from_iter(regions.iter().map(|region| region.as_str()));
+    Ok((blobs > 0).then(|| {
+        format!(
+            "without {}, {blobs} blob(s) will have fewer than three replicas until {} has caught \
+             up; a drain or removal does not wait for the third replica",
+            node.region,
+            names.join(" or ")
+        )
+    }))
+}
+
+/// Refuses a removal that the state machine would allow only by counting a region that is down.
+pub(super) fn check_remaining_replicas(
+    view: &View,
+    node: &NodeInfo,
+    serving: &Serving,
+) -> Result<(), ApiError> {
+    if !node.draining || node.removing > 0 {
+        return Ok(());
+    }
+    let blocking = view.blobs_blocking_removal(node.id, serving)?.blobs;
+    if blocking <= view.under_replicated_without(node.id)?.blobs {
+        return Ok(());
+    }
+    Err(ApiError::conflict(
+        format!(
+            "without {}, {blocking} blob(s) would have too few replicas in working regions",
+            node.region
+        ),
+        "recover the failed regions that `roadstead status` lists, or wait for the drain",
+    ))
 }
 
 /// Describes the policies, pins and leader preference that refer to the region of `node`.

@@ -14,7 +14,8 @@
 use std::collections::BTreeSet;
 use std::io;
 
-use crate::model::policy::Prefix;
+use crate::model::fault::Fault;
+use crate::model::policy::{COPIES_AFTER_REMOVAL, DURABLE_COPIES, Prefix};
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, Role};
 use crate::state::keys;
@@ -175,7 +176,7 @@ impl Apply<'_> {
         if remove.forced || !keeps_blobs {
             return Ok(());
         }
-        let under_replicated = self.under_replicated_without(id, &nodes)?;
+        let under_replicated = self.under_replicated_without(id, &nodes, |_| true)?;
         if under_replicated.blobs > 0 {
             return Err(
                 refusal::not_drained(under_replicated.blobs, under_replicated.bytes).into(),
@@ -192,12 +193,26 @@ impl Apply<'_> {
         self.check_policies_without(id, &nodes)
     }
 
-    /// Counts the referenced blobs that would be under-replicated without the node, including
-    /// those that it does not hold.
+    /// Returns how many replicas a removal must leave of a blob with `copies=all`.
+    pub(crate) fn replicas_for_all_after_removal(&self) -> io::Result<u32> {
+        if !self.supports(version::VERSION_WITH_SAFE_DEFAULTS)? {
+            return Ok(DURABLE_COPIES);
+        }
+        if Fault::RemovesBelowAck.is_injected() {
+            return Ok(COPIES_AFTER_REMOVAL);
+        }
+        // A placement does not record its `ack`, so the highest one applies to every blob.
+        let acks = self.all_requirements()?.into_iter().map(|(_, ack, _)| ack);
+        Ok(acks.fold(COPIES_AFTER_REMOVAL, u32::max))
+    }
+
+    /// Counts the referenced blobs that would have too few replicas without the node, including
+    /// those that it does not hold. See [`PlacementTable::under_replicated_without`].
     pub(crate) fn under_replicated_without(
         &self,
         id: NodeId,
         nodes: &[NodeInfo],
+        is_serving: impl Fn(NodeId) -> bool,
     ) -> io::Result<placements::UnderReplicated> {
         let mut stored_placements = placements::read(&self.tx.scan(keys::PLACEMENTS)?, nodes)?;
         stored_placements.extend(placements::read(
@@ -213,7 +228,8 @@ impl Apply<'_> {
             ignores_unbooted: self.supports(VERSION_WITH_DRAINS)?,
             stores: self.shared_stores()?,
         };
-        Ok(rows.under_replicated_without(nodes, id))
+        let replicas_for_all = self.replicas_for_all_after_removal()?;
+        Ok(rows.under_replicated_without(nodes, id, replicas_for_all, is_serving))
     }
 
     /// Refuses if a policy would require more of its regions than remain without the node.

@@ -123,52 +123,102 @@ pub fn rules(
     }
 }
 
+/// Returns the regions of the live nodes that have a replica of the placement's blobs and are
+/// `included`.
+fn live_regions(
+    placement: &Placement,
+    nodes: &[NodeInfo],
+    included: impl Fn(NodeId) -> bool,
+) -> BTreeSet<RegionName> {
+    let live = nodes
+        .iter()
+        .filter(|node| node.is_live() && placement.holders.contains(&node.id) && included(node.id));
+    live.map(|node| node.region.clone()).collect()
+}
+
 impl PlacementTable {
     /// Returns the totals of under-replicated blobs. Only live holders count.
     pub fn under_replicated(&self, nodes: &[NodeInfo]) -> UnderReplicated {
-        self.count(nodes, None, |_| u32::MAX)
-    }
-
-    /// Returns the totals of blobs that would be under-replicated without a node.
-    ///
-    /// Blobs that the node holds must be fully replicated elsewhere. Other blobs need only `ack`
-    /// replicas, so that ongoing pushes do not prevent a region from leaving.
-    pub fn under_replicated_without(&self, nodes: &[NodeInfo], without: NodeId) -> UnderReplicated {
-        let ack = self.policy.ack.value;
-        self.count(nodes, Some(without), |holders| {
-            if holders.contains(&without) {
-                u32::MAX
-            } else {
-                ack
-            }
+        let rules = self.rules_without(nodes, None);
+        self.total(|placement| {
+            let live = live_regions(placement, nodes, |_| true);
+            rules.repair_candidates(&placement.wanted, &live).is_some()
         })
     }
 
-    /// Totals the under-replicated blobs. `max_required` caps the number of replicas required of a
-    /// blob with the given holders.
-    fn count(
+    /// Returns the totals of blobs that block the removal of a node.
+    ///
+    /// Blobs that the node holds must be fully replicated elsewhere, except that `copies=all` needs
+    /// `replicas_for_all`. That exception counts only the holders for which `is_serving` is true.
+    /// Other blobs need only `ack` replicas, so that ongoing pushes do not prevent a region from
+    /// leaving.
+    pub fn under_replicated_without(
         &self,
         nodes: &[NodeInfo],
-        without: Option<NodeId>,
-        max_required: impl Fn(&[NodeId]) -> u32,
+        without: NodeId,
+        replicas_for_all: u32,
+        is_serving: impl Fn(NodeId) -> bool,
     ) -> UnderReplicated {
-        let rules = rules(
-            &self.policy,
-            nodes,
-            without,
-            self.ignores_unbooted,
-            self.stores.clone(),
-        );
+        let rules = self.rules_without(nodes, Some(without));
+        self.total(|placement| {
+            let wanted = &placement.wanted;
+            let live = live_regions(placement, nodes, |id| id != without);
+            if !placement.holders.contains(&without) {
+                let lacking = rules.repair_candidates_capped(wanted, &live, self.policy.ack.value);
+                return lacking.is_some();
+            }
+            let counted = match rules.repair_candidates(wanted, &live) {
+                None => live,
+                Some(_) => live_regions(placement, nodes, |id| id != without && is_serving(id)),
+            };
+            let lacking = rules.repair_candidates_with_all_as(wanted, &counted, replicas_for_all);
+            lacking.is_some()
+        })
+    }
+
+    /// Returns the number of a node's blobs that its removal can leave under-replicated, and the
+    /// regions that could store their missing replicas.
+    pub(crate) fn left_under_replicated_by(
+        &self,
+        nodes: &[NodeInfo],
+        leaving: NodeId,
+        replicas_for_all: u32,
+    ) -> (u64, BTreeSet<RegionName>) {
+        let rules = self.rules_without(nodes, Some(leaving));
+        let mut blobs = 0;
+        let mut regions = BTreeSet::new();
+        for placement in &self.placements {
+            if !placement.holders.contains(&leaving) {
+                continue;
+            }
+            let wanted = &placement.wanted;
+            let live = live_regions(placement, nodes, |id| id != leaving);
+            // The drain first adds the replicas for which the removal waits.
+            let mut drained = live.clone();
+            while let Some(region) = rules
+                .repair_candidates_with_all_as(wanted, &drained, replicas_for_all)
+                .and_then(|candidates| candidates.into_iter().next())
+            {
+                drained.insert(region);
+            }
+            if rules.repair_candidates(wanted, &drained).is_some() {
+                blobs += placement.blobs;
+                regions.extend(rules.repair_candidates(wanted, &live).unwrap_or_default());
+            }
+        }
+        (blobs, regions)
+    }
+
+    fn rules_without(&self, nodes: &[NodeInfo], without: Option<NodeId>) -> CopyRules {
+        let stores = self.stores.clone();
+        rules(&self.policy, nodes, without, self.ignores_unbooted, stores)
+    }
+
+    /// Totals the blobs of the placements that are `included`.
+    fn total(&self, included: impl Fn(&Placement) -> bool) -> UnderReplicated {
         let mut totals = UnderReplicated::default();
         for placement in &self.placements {
-            let holders = &placement.holders;
-            let live = nodes.iter().filter(|node| {
-                node.is_live() && Some(node.id) != without && holders.contains(&node.id)
-            });
-            let live = live.map(|node| node.region.clone()).collect();
-            let shortfall =
-                rules.repair_candidates_capped(&placement.wanted, &live, max_required(holders));
-            if shortfall.is_some() {
+            if included(placement) {
                 totals.blobs += placement.blobs;
                 totals.bytes += placement.bytes;
             }

@@ -2,11 +2,12 @@
 
 use crate::model::policy::{ALL_COPIES, Prefix};
 use crate::model::topology::RegionName;
+use crate::state::machine::tests::leaving::drain;
 use crate::state::machine::tests::policies::{finish_recount, set};
 use crate::state::machine::tests::replica::*;
 use crate::state::machine::tests::replica_targets::copies;
 use crate::state::machine::version::{VERSION_WITH_SAFE_DEFAULTS, of_command};
-use crate::state::query::ReplicaOutlook;
+use crate::state::query::{ReplicaOutlook, Serving};
 
 fn region(number: u64) -> RegionName {
     format!("r{number}").parse().unwrap()
@@ -21,6 +22,33 @@ fn grow(replica: &mut Replica, count: u64) {
         replica.propose(id, pb::command::Body::Boot(pb::Boot::default()));
         replica.propose(id, pb::command::Body::Listed(pb::Listed {}));
     }
+}
+
+/// Returns a cluster of `count` regions with `copies=all`, in which r1 to r3 have blob 7 of `app`.
+fn with_three_replicas(count: u64) -> Replica {
+    let mut replica = Replica::new();
+    grow(&mut replica, count);
+    replica.propose_ok(set("*", copies(ALL_COPIES)));
+    replica.propose_ok(put(push("app", 100, &["v"], &[7])));
+    replica.propose(3, add_holder(7, 3));
+    replica
+}
+
+/// Returns the number of blobs that block the removal of `node`.
+fn blocking(replica: &Replica, node: u64) -> u64 {
+    let blocking = replica.view().under_replicated_without(NodeId(node));
+    blocking.unwrap().blobs
+}
+
+/// Drains `node`, and returns whether its removal is accepted.
+fn is_removed(replica: &mut Replica, node: u64) -> bool {
+    replica.propose_ok(drain(node));
+    let remove = pb::command::Body::Remove(pb::Remove {
+        node,
+        forced: false,
+        vouches_for_nothing: true,
+    });
+    is_done(&replica.propose(3, remove))
 }
 
 fn outlook(replica: &Replica, blob: u8, number: u64) -> ReplicaOutlook {
@@ -38,22 +66,131 @@ fn blob_with_three_replicas_is_behind_but_not_under_replicated() {
         finish_recount(&mut replica);
         replica.propose_ok(put(push("app", 100, &["v"], &[7])));
         assert_eq!(replica.view().under_replicated().unwrap(), 1);
+        assert_eq!(blocking(&replica, 1), 1);
         replica.propose(3, add_holder(7, 3));
         let view = replica.view();
         assert_eq!(view.under_replicated().unwrap(), 0);
-        assert_eq!(view.under_replicated_without(NodeId(9)).unwrap().blobs, 0);
-        assert_eq!(view.under_replicated_without(NodeId(1)).unwrap().blobs, 1);
+        assert_eq!(blocking(&replica, 9), 0);
+        assert_eq!(blocking(&replica, 1), 0, "empty regions block no removal");
         let shares = view.region_shares().unwrap();
         assert_eq!(shares[&region(3)].stored_bytes, 7);
         assert_eq!(shares[&region(3)].wanted_blobs, 0);
         assert_eq!(shares[&region(9)].stored_blobs, 0);
         assert_eq!(shares[&region(9)].wanted_bytes, 7);
         assert_eq!(view.bytes_for_new_region(&region(10)).unwrap(), (7, 7));
-
-        replica.propose(4, add_holder(7, 4));
-        let blocking = replica.view().under_replicated_without(NodeId(1)).unwrap();
-        assert_eq!(blocking.blobs, 0, "five empty regions block no removal");
     }
+}
+
+#[test]
+fn removal_leaves_two_replicas_if_the_other_regions_are_behind() {
+    for regions in 3..=5 {
+        let mut replica = with_three_replicas(regions);
+        let behind = BTreeSet::from_iter((4..=regions).map(region));
+        let exposed = u64::from(regions > 3);
+        let preview = replica.view().left_under_replicated_by(NodeId(1)).unwrap();
+        assert_eq!(preview, (exposed, behind));
+        assert!(is_removed(&mut replica, 1), "{regions} regions");
+        assert_eq!(replica.view().under_replicated().unwrap(), exposed);
+        // Only a cluster that shrinks to one region is left with one replica.
+        assert_eq!(is_removed(&mut replica, 2), regions == 3);
+    }
+}
+
+#[test]
+fn removal_warns_only_if_it_leaves_fewer_than_three_replicas() {
+    let mut replica = with_three_replicas(5);
+    let exposed = |replica: &Replica, node: u64| {
+        let preview = replica.view().left_under_replicated_by(NodeId(node));
+        preview.unwrap().0
+    };
+    assert_eq!(exposed(&replica, 5), 0);
+    replica.propose(4, add_holder(7, 4));
+    assert_eq!(exposed(&replica, 1), 0);
+}
+
+#[test]
+fn removal_keeps_the_replicas_that_a_policy_names() {
+    let ack = pb::PolicyRecord {
+        ack: Some(3),
+        ..Default::default()
+    };
+    for prefix in ["*", "app"] {
+        for policy in [copies(3), ack.clone()] {
+            let mut replica = with_three_replicas(4);
+            replica.propose_ok(set(prefix, policy));
+            finish_recount(&mut replica);
+            let preview = replica.view().left_under_replicated_by(NodeId(1)).unwrap();
+            assert_eq!(preview.0, 0, "the removal waits instead");
+            assert!(!is_removed(&mut replica, 1));
+            replica.propose(4, add_holder(7, 4));
+            assert!(is_removed(&mut replica, 1));
+        }
+    }
+}
+
+#[test]
+fn removal_needs_two_replicas_within_the_allowed_regions() {
+    for (allowed, expected) in [([1, 2, 3, 4], true), ([1, 2, 4, 5], false)] {
+        let mut replica = with_three_replicas(5);
+        let resident = pb::PolicyRecord {
+            regions: allowed.map(|number| region(number).to_string()).into(),
+            ..Default::default()
+        };
+        replica.propose_ok(set("app", resident));
+        finish_recount(&mut replica);
+        assert_eq!(is_removed(&mut replica, 1), expected, "{allowed:?}");
+    }
+}
+
+#[test]
+fn removal_needs_two_replicas_in_distinct_stores() {
+    let mut replica = with_three_replicas(4);
+    for node in [2, 3] {
+        let domain = "s3://a".to_owned();
+        let record = pb::command::Body::RecordFailureDomain(pb::RecordFailureDomain { domain });
+        assert!(is_done(&replica.propose(node, record)));
+    }
+    assert!(!is_removed(&mut replica, 1));
+}
+
+#[test]
+fn region_that_is_down_is_not_one_of_the_two_replicas() {
+    let mut replica = with_three_replicas(4);
+    let blocking_while_r2_is_down = |replica: &Replica| {
+        let view = replica.view();
+        let serving = Serving::new(&view.nodes().unwrap(), |name| *name != region(2));
+        let blocking = view.blobs_blocking_removal(NodeId(1), &serving);
+        blocking.unwrap().blobs
+    };
+    assert_eq!(blocking(&replica, 1), 0, "r2 is not gone yet");
+    assert_eq!(blocking_while_r2_is_down(&replica), 1);
+    replica.propose_ok(pb::command::Body::Gone(pb::Gone { node: 2 }));
+    assert!(!is_removed(&mut replica, 1));
+
+    // With a replica in r4, r2 is the region that is behind.
+    replica.propose(4, add_holder(7, 4));
+    assert_eq!(blocking_while_r2_is_down(&replica), 0);
+    assert!(is_removed(&mut replica, 1));
+}
+
+#[test]
+fn repair_is_urgent_unless_only_the_new_region_makes_it_necessary() {
+    let is_urgent = |replica: &Replica, new_region: u64, blob: u8| {
+        let view = replica.view();
+        let digests = [digest(blob)];
+        let urgent = view.under_replicated_in_other_regions(&region(new_region), digests.iter());
+        !urgent.unwrap().is_empty()
+    };
+    let mut replica = Replica::new();
+    replica.propose_ok(set("*", copies(ALL_COPIES)));
+    replica.propose_ok(put(push("app", 100, &["v"], &[7])));
+    assert!(!is_urgent(&replica, 3, 7), "both other regions have it");
+    assert!(is_urgent(&replica, 3, 8), "the push is not applied yet");
+    grow(&mut replica, 4);
+    assert!(is_urgent(&replica, 4, 7), "r3 lacks it too");
+    replica.propose(3, add_holder(7, 3));
+    replica.propose_ok(set("*", copies(4)));
+    assert!(!is_urgent(&replica, 4, 7));
 }
 
 #[test]

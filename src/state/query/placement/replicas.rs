@@ -5,9 +5,10 @@
 //! leaving. A *placement record* totals all blobs with the same counted holders and replication
 //! requirements (`wanted`).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io;
 
+use crate::model::oci::Digest;
 use crate::model::oci::Digest;
 use crate::model::policy::Prefix;
 use crate::model::topology::{NodeId, RegionName};
@@ -17,6 +18,7 @@ use crate::state::machine::placement::placements;
 use crate::state::machine::placement::placements::{Placement, PlacementTable, UnderReplicated};
 use crate::state::machine::version::VERSION_WITH_DRAINS;
 use crate::state::query::placement::blobs::Blob;
+use crate::state::query::placement::risk::Serving;
 use crate::state::query::view::View;
 
 /// Returns the placement record that the blob would have by itself.
@@ -38,9 +40,31 @@ impl View {
             .blobs)
     }
 
-    /// Returns the totals of blobs that would be under-replicated without the node.
+    /// Returns the totals of blobs for which the state machine would refuse to remove the node.
     pub(crate) fn under_replicated_without(&self, node: NodeId) -> io::Result<UnderReplicated> {
-        self.dry_run(|apply| apply.under_replicated_without(node, &self.nodes()?))
+        self.dry_run(|apply| apply.under_replicated_without(node, &self.nodes()?, |_| true))
+    }
+
+    /// Like [`Self::under_replicated_without`], but includes the blobs that would keep fewer than
+    /// three replicas, of which one is not `serving`. The state machine learns of an outage late.
+    pub(crate) fn blobs_blocking_removal(
+        &self,
+        node: NodeId,
+        serving: &Serving,
+    ) -> io::Result<UnderReplicated> {
+        let nodes = self.nodes()?;
+        self.dry_run(|apply| apply.under_replicated_without(node, &nodes, |id| serving.has(id)))
+    }
+
+    /// Returns the number of the node's blobs that its removal can leave under-replicated, and the
+    /// regions that could store their missing replicas.
+    pub(crate) fn left_under_replicated_by(
+        &self,
+        node: NodeId,
+    ) -> io::Result<(u64, BTreeSet<RegionName>)> {
+        let replicas_for_all = self.dry_run(|apply| apply.replicas_for_all_after_removal())?;
+        let table = self.placement_table()?;
+        Ok(table.left_under_replicated_by(&self.nodes()?, node, replicas_for_all))
     }
 
     fn placement_table(&self) -> io::Result<PlacementTable> {
@@ -112,6 +136,29 @@ impl View {
             }
         }
         Ok(None)
+    }
+
+    /// Returns the blobs that would be under-replicated even if `region` were not a member. That
+    /// includes unknown blobs, whose push this node has yet to apply.
+    pub(crate) fn under_replicated_in_other_regions<'a>(
+        &self,
+        region: &RegionName,
+        digests: impl Iterator<Item = &'a Digest>,
+    ) -> io::Result<HashSet<Digest>> {
+        let mut rules = self.copy_rules()?;
+        rules.data_regions.remove(region);
+        let regions_of = self.live_regions()?;
+        let mut found = HashSet::new();
+        for digest in digests {
+            let is_under_replicated = self.blob(digest)?.is_none_or(|blob| {
+                let live = regions_of(&blob.replica_holders());
+                rules.repair_candidates(&blob.wanted, &live).is_some()
+            });
+            if is_under_replicated {
+                found.insert(digest.clone());
+            }
+        }
+        Ok(found)
     }
 
     /// Returns one record per combination of holders and replication requirements. There are few,
