@@ -157,6 +157,7 @@ impl Registry {
             fetcher: fetcher.clone(),
             inventory: inventory.clone(),
             repairs: repairs.clone(),
+            headroom: Default::default(),
         });
         let first_fill = FirstFill::load(&node, &repairer)?;
         let drain = Arc::new(Drain {

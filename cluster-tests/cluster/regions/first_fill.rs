@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 
 use futures_util::{StreamExt, stream};
 use reqwest::Method;
+use roadstead::util::durability::volume_space;
 use serde_json::{Value, json};
 
 use crate::harness::admin::{call, expect_ok};
@@ -179,6 +180,39 @@ async fn wait_ends_for_a_remote_learner_and_when_the_missing_image_is_deleted() 
     let (status, body) = call(&cluster.client(0), Method::DELETE, &path, &Value::Null).await;
     assert_eq!(status, 202, "{body}");
     wait_for_code(&cluster.client(new), "/healthz", 200).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn first_fill_leaves_disk_space_for_pushes_and_resumes_when_it_fits() {
+    let mut cluster = Cluster::start(1).await;
+    run_line(&cluster, "policy set app ack=1 copies=1", true);
+    let image = Image::small("app");
+    let pushed = cluster.client(0).push("app", "v1", &image).await;
+    assert_eq!(pushed.unwrap(), 201);
+
+    // Blob writes leave twice the reserve free. This leaves half of the headroom on top of that.
+    let (total, free) = volume_space(cluster.dir()).unwrap();
+    let headroom = (total / 20).min(10 << 30);
+    let reserve = free.saturating_sub(headroom / 2) / 2;
+    let new = cluster.add_stopped("r2", "learner").await;
+    let setting = ("ROADSTEAD_TEST__RESERVE".to_owned(), reserve.to_string());
+    cluster.set_region_env(new, vec![setting]);
+    cluster.run(new);
+    eventually("the status reports the full disk", TIMEOUT, || async {
+        let status = cluster.status(0).await?;
+        let mut conditions = status["conditions"].as_array()?.iter();
+        let fill = conditions.find(|condition| condition["code"] == "first_fill")?;
+        let message = fill["message"].as_str()?;
+        message.contains("its disk is full").then_some(())
+    })
+    .await;
+    assert!(!has_image(&cluster, new, &image));
+    assert_eq!(code(&cluster.client(new), "/healthz").await, 503);
+
+    cluster.set_region_env(new, Vec::new());
+    restart(&mut cluster, new).await;
+    wait_for_code(&cluster.client(new), "/healthz", 200).await;
+    assert!(has_image(&cluster, new, &image));
 }
 
 const IMAGES: u64 = 10_000;

@@ -3,8 +3,9 @@
 //! The leader repairs only up to three replicas. In a larger cluster, each node fetches the further
 //! ones by itself, so a full, stalled or absent region holds up no other region and no repair.
 //!
-//! Newly linked blobs are fetched immediately, with permits of their own. All other blobs are found
-//! by a *walk*, a scan of the blob records, whose transfers yield to repairs and to the first fill.
+//! Newly linked blobs are fetched first, with permits of their own. All other blobs are found by a
+//! *walk*, a scan of the blob records, whose transfers yield to the first fill. While repairs are
+//! backed up, only new blobs that are under-replicated are fetched.
 //! A walk starts only if the placement records show more missing blobs than are being fetched.
 
 use std::collections::HashSet;
@@ -19,12 +20,12 @@ use crate::model::oci::Digest;
 use crate::model::policy::{CopyRules, DURABLE_COPIES, ReplicaRequirements};
 use crate::model::topology::{NodeId, RegionName};
 use crate::registry::error::Error;
+use crate::registry::placement::headroom::Reservation;
 use crate::registry::placement::queue::SizedBlob;
 use crate::registry::placement::repair::{MAX_PERMITS, Repairer, permits};
 use crate::state::View;
 use crate::state::query::Blob;
 use crate::util::backoff::Backoff;
-use crate::util::durability::backfill_capacity;
 use crate::util::locks::Locked;
 use crate::util::loops::Loop;
 use crate::util::tasks::blocking;
@@ -43,13 +44,11 @@ const WALK_BACKOFF: Backoff = Backoff::new(Duration::from_secs(2), Duration::fro
 /// While a repair is pending, a transfer of the walk takes this many times its usual permits.
 const YIELD_FACTOR: u32 = 4;
 
-/// Returns the permits for a transfer of the walk, or `None` while repairs wait for their turn.
-fn walk_permits(size: u64, pending_repairs: usize) -> Option<u32> {
+/// Returns the permits for a transfer of the walk.
+fn walk_permits(size: u64, pending_repairs: usize) -> u32 {
     match pending_repairs {
-        0 => Some(permits(size)),
-        // Under a steady load, the third replica of some push is always in flight.
-        pending if pending <= MAX_PERMITS as usize => Some(permits(size) * YIELD_FACTOR),
-        _ => None,
+        0 => permits(size),
+        _ => permits(size) * YIELD_FACTOR,
     }
 }
 
@@ -184,21 +183,21 @@ impl Backfill {
         })
     }
 
-    /// Returns whether this node can take a further replica of `size` bytes now.
-    async fn can_store(&self, size: u64) -> io::Result<bool> {
+    /// Reserves space for a further replica of `size` bytes, if this node can take it now.
+    async fn reserve(&self, size: u64) -> io::Result<Option<Reservation<'_>>> {
         let node = &self.repairer.node;
         if !node.is_active()
             || !node.is_inventory_registered()?
             || node.drain_record()?.is_some()
             || !node.peers.can_store(node.id())
         {
-            return Ok(false);
+            return Ok(None);
         }
-        if node.blobs.location().is_in_bucket() {
-            return Ok(true);
-        }
-        let (total, free) = node.blobs.measure_disk().await?;
-        Ok(size < backfill_capacity(total, free))
+        self.repairer.headroom.reserve(&node.blobs, size).await
+    }
+
+    async fn can_store(&self) -> io::Result<bool> {
+        Ok(self.reserve(0).await?.is_some())
     }
 
     /// Fetches the blob in a task of its own, unless it does not fit.
@@ -218,9 +217,9 @@ impl Backfill {
     }
 
     async fn fetch(&self, digest: &Digest, size: u64) -> Result<bool, Error> {
-        if !self.can_store(size).await? {
+        let Some(_reservation) = self.reserve(size).await? else {
             return Ok(false);
-        }
+        };
         self.repairer.replicate_here(digest, size).await?;
         Ok(true)
     }
@@ -247,29 +246,50 @@ impl Backfill {
 
     async fn follow_pushes(self: &Arc<Self>) {
         let semaphore = Arc::new(Semaphore::new(MAX_PERMITS as usize));
+        let mut deferred = Vec::new();
         loop {
-            if let Err(error) = self.fetch_new_blobs(&semaphore).await {
+            if let Err(error) = self.fetch_new_blobs(&semaphore, &mut deferred).await {
                 tracing::warn!(%error, "failed to read the newly pushed blobs for the backfill");
             }
             sleep(POLL_INTERVAL).await;
         }
     }
 
-    /// Starts the transfers of new blobs, newest first, until none is left.
-    async fn fetch_new_blobs(self: &Arc<Self>, semaphore: &Arc<Semaphore>) -> io::Result<()> {
+    /// Takes the newest blob that awaits its turn, or else a `deferred` one if repairs allow it.
+    fn next_new_blob(self: &Arc<Self>, deferred: &mut Vec<PendingBlob>) -> Option<PendingBlob> {
+        let newest = self.pending.locked().new_blobs.pop();
+        match newest {
+            Some(digest) => Some(PendingBlob {
+                backfill: self.clone(),
+                digest,
+            }),
+            None if self.repairer.repairs.is_backed_up(Instant::now()) => None,
+            None => deferred.pop(),
+        }
+    }
+
+    /// Starts the transfers of new blobs, newest first, until none is left. Those that must yield
+    /// to repairs are moved to `deferred`.
+    async fn fetch_new_blobs(
+        self: &Arc<Self>,
+        semaphore: &Arc<Semaphore>,
+        deferred: &mut Vec<PendingBlob>,
+    ) -> io::Result<()> {
         loop {
             self.collect_new_blobs()?;
-            let Some(digest) = self.pending.locked().new_blobs.pop() else {
+            let Some(pending) = self.next_new_blob(deferred) else {
                 return Ok(());
             };
-            let backfill = self.clone();
-            let pending = PendingBlob { backfill, digest };
             if let Some(blob) = self.repairer.node.view().blob(&pending.digest)?
                 && self.selection()?.includes_blob(&blob)
             {
-                let permit = semaphore.clone().acquire_many_owned(permits(blob.size));
-                let permit = permit.await.map_err(io::Error::other)?;
-                self.spawn_fetch(pending, blob.size, permit);
+                if !self.repairer.must_yield(&blob)? {
+                    let permit = semaphore.clone().acquire_many_owned(permits(blob.size));
+                    let permit = permit.await.map_err(io::Error::other)?;
+                    self.spawn_fetch(pending, blob.size, permit);
+                } else if deferred.len() < MAX_NEW_BLOBS {
+                    deferred.push(pending);
+                }
             }
             tokio::task::yield_now().await;
         }
@@ -297,7 +317,7 @@ impl Backfill {
             return Ok(());
         }
         let missing = selection.count(&self.repairer.node.view())?;
-        if missing > 0 && !self.can_store(0).await? {
+        if missing > 0 && !self.can_store().await? {
             return Ok(());
         }
         let pending = self.count_pending(selection).await?;
@@ -336,7 +356,7 @@ impl Backfill {
             if selection.count(&view)? == 0 {
                 return Ok(());
             }
-            if !self.can_store(0).await? {
+            if !self.can_store().await? {
                 sleep(CHECK_INTERVAL).await;
                 continue;
             }
@@ -363,12 +383,14 @@ impl Backfill {
     ) -> io::Result<OwnedSemaphorePermit> {
         let repairs = &self.repairer.repairs;
         loop {
-            if !repairs.has_first_fill()
-                && let Some(count) = walk_permits(size, repairs.pending())
-            {
-                let permit = semaphore.clone().acquire_many_owned(count).await;
-                return permit.map_err(io::Error::other);
+            let count = walk_permits(size, repairs.pending());
+            let permit = semaphore.clone().acquire_many_owned(count).await;
+            let permit = permit.map_err(io::Error::other)?;
+            // Checked last, because the wait for the permit can be long.
+            if !repairs.has_first_fill() && !repairs.is_backed_up(Instant::now()) {
+                return Ok(permit);
             }
+            drop(permit);
             sleep(POLL_INTERVAL).await;
         }
     }
@@ -421,10 +443,9 @@ mod tests {
 
     #[test]
     fn walk_yields_to_repairs() {
-        assert_eq!(walk_permits(1, 0), Some(1));
-        assert_eq!(walk_permits(1, 1), Some(YIELD_FACTOR));
-        assert_eq!(walk_permits(1 << 40, 1), Some(MAX_PERMITS));
-        assert_eq!(walk_permits(1, 100), None);
+        assert_eq!(walk_permits(1, 0), 1);
+        assert_eq!(walk_permits(1, 1), YIELD_FACTOR);
+        assert_eq!(walk_permits(1 << 40, 1), MAX_PERMITS);
     }
 
     #[test]

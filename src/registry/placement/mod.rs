@@ -5,6 +5,7 @@ mod compare;
 pub(super) mod drain;
 pub(super) mod eviction;
 pub(super) mod first_fill;
+mod headroom;
 pub(super) mod inventory;
 pub(super) mod queue;
 pub(super) mod repair;

@@ -7,25 +7,30 @@
 //! New replicas and cached copies are registered in batches. The queues are not persistent, so a
 //! request must be repeated after a restart.
 
+use std::collections::HashSet;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use tokio::sync::{Semaphore, mpsc};
+use tokio::time::Instant;
 
 use crate::model::oci::Digest;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::registry::error::Error;
 use crate::registry::local::node::LocalNode;
+use crate::registry::placement::headroom::Headroom;
 use crate::registry::placement::inventory::Inventory;
 use crate::registry::placement::queue::{
     FirstFillPriority, MAX_QUEUED_PREFETCHES, RepairQueue, SizedBlob,
 };
 use crate::registry::pull::fetcher::BlobFetcher;
+use crate::state::query::Blob;
 use crate::util::backoff::Backoff;
 use crate::util::budget::Budget;
+use crate::util::disk_io::may_block;
 use crate::util::loops::Source;
 
 /// Limits concurrent repairs to 32 small blobs or 4 large ones.
@@ -57,6 +62,7 @@ pub(crate) struct Repairer {
     pub(in crate::registry) fetcher: Arc<BlobFetcher>,
     pub(in crate::registry) inventory: Arc<Inventory>,
     pub(in crate::registry) repairs: Arc<RepairQueue>,
+    pub(in crate::registry) headroom: Headroom,
 }
 
 impl Repairer {
@@ -67,10 +73,26 @@ impl Repairer {
             return 0;
         }
         // While another region is down, the repairs are more urgent than the first fill.
-        if self.repairs.has_first_fill() && self.is_any_data_node_down().unwrap_or(true) {
+        if !self.repairs.has_first_fill() || self.is_any_data_node_down().unwrap_or(true) {
             return self.repairs.add(blobs);
         }
-        self.repairs.add_assigned(blobs)
+        match self.urgent_repairs(blobs) {
+            Ok(urgent) => self.repairs.add_during_first_fill(blobs, &urgent),
+            Err(error) => {
+                tracing::warn!(%error, "failed to check which repairs are urgent; accepting all");
+                self.repairs.add(blobs)
+            }
+        }
+    }
+
+    /// Returns those of `blobs` whose repair precedes the first fill.
+    fn urgent_repairs(&self, blobs: &[SizedBlob]) -> io::Result<HashSet<Digest>> {
+        if !self.repairs.admits_urgent_repairs() {
+            return Ok(HashSet::new());
+        }
+        let view = self.node.view();
+        let digests = blobs.iter().map(|(digest, _)| digest);
+        may_block(|| view.under_replicated_in_other_regions(self.node.region(), digests))
     }
 
     fn is_any_data_node_down(&self) -> io::Result<bool> {
@@ -80,6 +102,13 @@ impl Repairer {
         Ok(others
             .iter()
             .any(|other| !other.draining && !node.peers.is_reachable(other.id)))
+    }
+
+    /// Returns whether a transfer of `blob` must wait, because the blob has enough replicas and the
+    /// repairs need the link.
+    pub(super) fn must_yield(&self, blob: &Blob) -> io::Result<bool> {
+        Ok(self.repairs.is_backed_up(Instant::now())
+            && !self.node.view().is_under_replicated(blob)?)
     }
 
     /// Makes repairs and the backfill yield to the first fill, until the result is dropped.

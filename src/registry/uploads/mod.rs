@@ -5,7 +5,7 @@ mod known;
 mod limits;
 pub(super) mod service;
 #[cfg(test)]
-mod service_tests;
+pub(super) mod service_tests;
 mod session;
 pub(super) mod table;
 #[cfg(test)]

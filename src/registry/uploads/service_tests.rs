@@ -32,7 +32,8 @@ use crate::util::clock::Clock;
 use crate::util::tasks::Tasks;
 use crate::util::telemetry::Metrics;
 
-async fn start_node(snapshots: &Path, blobs: &Path) -> Arc<LocalNode> {
+/// Starts the only node of a new cluster.
+pub(in crate::registry) async fn start_node(snapshots: &Path, blobs: &Path) -> Arc<LocalNode> {
     let (kv, tasks) = (Kv::memory(), Tasks::new());
     let (region, address) = ("r1".parse().ok(), "127.0.0.1:1".to_owned());
     let identity = identity::load_or_create(&kv, region, Role::Voter, address);

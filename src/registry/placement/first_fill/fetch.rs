@@ -3,6 +3,9 @@
 //! Each pass starts from the current state, so images that were deleted and blobs that were lost or
 //! forbidden since the set was fixed drop out. A pass has priority over other background transfers.
 //! The pause after a failed pass does not, so a blob that cannot be fetched delays no other.
+//!
+//! Under-replicated blobs come first, because fetching them is a repair too. Every other blob leaves
+//! the disk's headroom free, and yields to the repairs that the cluster needs without this region.
 
 use std::collections::HashMap;
 use std::io;
@@ -30,7 +33,7 @@ const MAX_CONCURRENT_FETCHES: usize = 32;
 const MAX_CONCURRENT_LARGE_FETCHES: usize = 4;
 const LARGE_BLOB_BYTES: u64 = 1 << 20;
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15));
-const INVENTORY_POLL_INTERVAL: Duration = Duration::from_millis(100);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A blob of the set that this node lacks.
 struct MissingBlob {
@@ -38,6 +41,8 @@ struct MissingBlob {
     size: u64,
     /// The positions of the images in the set that need the blob.
     images: Vec<usize>,
+    /// Whether the blob was under-replicated at the start of the pass.
+    is_repair: bool,
 }
 
 /// Returns the manifest of an image, unless it was deleted or may not be stored in this region.
@@ -72,7 +77,8 @@ fn fetchable_blob(node: &LocalNode, digest: &Digest) -> io::Result<Option<Blob>>
     Ok(is_fetchable.then_some(blob))
 }
 
-/// Returns the blobs to fetch, each at the position of the first image that needs it.
+/// Returns the blobs to fetch: the under-replicated ones and then the others, each at the position
+/// of the first image that needs it.
 fn missing_blobs(node: &LocalNode, images: &[ImageName]) -> io::Result<Vec<MissingBlob>> {
     let view = node.view();
     let mut missing: Vec<MissingBlob> = Vec::new();
@@ -85,16 +91,18 @@ fn missing_blobs(node: &LocalNode, images: &[ImageName]) -> io::Result<Vec<Missi
         for (digest, size) in parts.blobs {
             if let Some(position) = positions.get(&digest) {
                 missing[*position].images.push(image_position);
-            } else if fetchable_blob(node, &digest)?.is_some() {
+            } else if let Some(blob) = fetchable_blob(node, &digest)? {
                 positions.insert(digest.clone(), missing.len());
                 missing.push(MissingBlob {
                     digest,
                     size,
                     images: vec![image_position],
+                    is_repair: view.is_under_replicated(&blob)?,
                 });
             }
         }
     }
+    missing.sort_by_key(|blob| !blob.is_repair);
     Ok(missing)
 }
 
@@ -178,9 +186,13 @@ impl FirstFill {
             progress.done_images = blobs_left.iter().filter(|left| **left == 0).count() as u64;
             progress.bytes_left = missing.iter().map(|blob| blob.size).sum();
         });
+        let mut repairs_left = missing.iter().filter(|blob| blob.is_repair).count();
+        if repairs_left == 0 {
+            self.admit_urgent_repairs();
+        }
         // A node cannot register replicas before its inventory.
         while !missing.is_empty() && !self.node.is_inventory_registered()? {
-            tokio::time::sleep(INVENTORY_POLL_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         let large_fetches = &Semaphore::new(MAX_CONCURRENT_LARGE_FETCHES);
         let fetch = |blob: MissingBlob| {
@@ -189,7 +201,8 @@ impl FirstFill {
                     true => large_fetches.acquire().await.ok(),
                     false => None,
                 };
-                self.fetch_one(&blob, images).await.map(|()| blob)
+                let fetched = self.fetch_one(&blob, images).await;
+                (blob, fetched)
             }
             .boxed()
         };
@@ -197,9 +210,13 @@ impl FirstFill {
             .map(fetch)
             .buffer_unordered(MAX_CONCURRENT_FETCHES);
         let mut result = Ok(());
-        while let Some(fetched) = fetches.next().await {
+        while let Some((blob, fetched)) = fetches.next().await {
+            repairs_left -= usize::from(blob.is_repair);
+            if repairs_left == 0 {
+                self.admit_urgent_repairs();
+            }
             match fetched {
-                Ok(blob) => self.update(|progress| {
+                Ok(()) => self.update(|progress| {
                     progress.bytes_left = progress.bytes_left.saturating_sub(blob.size);
                     for image in blob.images {
                         blobs_left[image] -= 1;
@@ -218,10 +235,29 @@ impl FirstFill {
         result
     }
 
+    fn admit_urgent_repairs(&self) {
+        if let Some(priority) = self.priority.locked().as_mut() {
+            priority.admit_urgent_repairs();
+        }
+    }
+
+    /// Waits while the blob must yield to urgent repairs.
+    async fn wait_for_repairs(&self, digest: &Digest) -> io::Result<()> {
+        while let Some(blob) = fetchable_blob(&self.node, digest)?
+            && self.repairer.must_yield(&blob)?
+        {
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        Ok(())
+    }
+
     /// Succeeds once this node has the blob, or the blob no longer counts.
     async fn fetch_one(&self, missing: &MissingBlob, images: &[ImageName]) -> Result<(), Error> {
         let node = &self.node;
         let digest = &missing.digest;
+        if !missing.is_repair {
+            self.wait_for_repairs(digest).await?;
+        }
         let mut is_wanted = false;
         for image in &missing.images {
             is_wanted = is_wanted || wanted_manifest(node, &images[*image])?.is_some();
@@ -233,6 +269,13 @@ impl FirstFill {
             let reason = "this node no longer accepts new blobs";
             return Err(Error::Unavailable(reason.to_owned()));
         }
+        let headroom = &self.repairer.headroom;
+        let _reservation = if missing.is_repair {
+            None
+        } else {
+            let reservation = headroom.reserve(&node.blobs, blob.size).await?;
+            Some(reservation.ok_or(Error::DiskFull)?)
+        };
         let outlook = node.view().replica_outlook(&blob, node.region())?;
         let fetched = if outlook == ReplicaOutlook::Expected {
             self.repairer.replicate_here(digest, blob.size).await

@@ -69,3 +69,25 @@ pub(super) async fn delete(metadata: &Metadata) -> io::Result<()> {
     may_block(|| metadata.local().apply(batch))?;
     metadata.sync().await
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::registry::uploads::service_tests::start_node;
+
+    #[tokio::test]
+    async fn wait_does_not_apply_after_a_recovery_from_this_node() {
+        let snapshots = tempfile::tempdir().unwrap();
+        let blobs = tempfile::tempdir().unwrap();
+        let node = start_node(snapshots.path(), blobs.path()).await;
+        let metadata = &node.metadata;
+        assert!(load(metadata).unwrap().is_none(), "a founder never waits");
+        begin_first_fill(metadata).await.unwrap();
+        assert!(load(metadata).unwrap().is_some());
+
+        let mut cluster = metadata.identity().cluster().unwrap();
+        cluster.lineage = "recovered".to_owned();
+        metadata.identity().set_cluster(cluster);
+        assert!(load(metadata).unwrap().is_none());
+    }
+}
