@@ -12,6 +12,7 @@
 
 mod assignments;
 mod candidates;
+mod pending;
 mod plan;
 mod planner;
 mod run;

@@ -17,6 +17,7 @@ use tokio::time::Instant;
 
 use crate::cluster::repair::assignments::Assignments;
 use crate::cluster::repair::candidates::Candidates;
+use crate::cluster::repair::pending::PendingReplicas;
 use crate::cluster::repair::plan;
 use crate::cluster::repair::plan::{DataNode, Goal};
 use crate::consensus::Metadata;
@@ -29,6 +30,7 @@ use crate::net::peers::Peers;
 use crate::registry::Registry;
 use crate::state::query::{Blob, NodeInfo, Placement};
 use crate::util::backoff::Backoff;
+use crate::util::disk_io::may_block;
 use crate::util::tasks::blocking;
 
 /// The maximum number of candidates that one round examines.
@@ -61,8 +63,7 @@ pub struct Planner<'a> {
     registry: Option<&'a Registry>,
     contact_timeout: Duration,
     leader_since: Instant,
-    /// The time since which some replica has been missing in every round.
-    pending_since: Option<Instant>,
+    pending: PendingReplicas,
     candidates: Candidates,
     assignments: Assignments,
     /// Assigned blobs whose records have changed, so that their replicas may now exist.
@@ -152,7 +153,7 @@ impl<'a> Planner<'a> {
             registry,
             contact_timeout: metadata.tuning().contact_timeout,
             leader_since: Instant::now(),
-            pending_since: None,
+            pending: PendingReplicas::default(),
             candidates: Candidates::default(),
             assignments: Assignments::default(),
             to_recheck: Vec::new(),
@@ -249,7 +250,14 @@ impl<'a> Planner<'a> {
         let is_pending = Backlog::from_placements(&stored, &view.copy_rules()?, &self.data_nodes)
             .min_replicas
             < usize::MAX;
-        self.pending_since = is_pending.then(|| self.pending_since.unwrap_or(now));
+        if is_pending {
+            let applied = *self.metadata.applied().borrow();
+            let oldest =
+                || may_block(|| view.under_replicated_since(&self.metadata.new_blobs(), 0));
+            self.pending.record(now, applied, oldest)?;
+        } else {
+            self.pending.clear();
+        }
         self.complete_assignments(now).await?;
         if backlog.is_empty() {
             self.candidates.clear();
@@ -293,7 +301,8 @@ impl<'a> Planner<'a> {
 
     /// Returns whether replicas have been missing for no longer than is usual after a push.
     pub(super) fn is_routine(&self) -> bool {
-        self.pending_since
+        self.pending
+            .since()
             .is_none_or(|since| since.elapsed() < self.contact_timeout)
     }
 
@@ -303,7 +312,7 @@ impl<'a> Planner<'a> {
             self.assignments
                 .is_stalled(since, self.contact_timeout, Instant::now())
         };
-        self.pending_since.is_some_and(is_stalled)
+        self.pending.since().is_some_and(is_stalled)
     }
 
     /// Removes the assignments whose replica now exists or is no longer needed.
