@@ -9,7 +9,6 @@ use std::collections::{BTreeMap, BTreeSet, HashSet};
 use std::io;
 
 use crate::model::oci::Digest;
-use crate::model::oci::Digest;
 use crate::model::policy::Prefix;
 use crate::model::topology::{NodeId, RegionName};
 use crate::state::keys;
