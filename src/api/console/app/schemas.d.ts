@@ -379,6 +379,7 @@ export type DrillEvent = {
 export type DrillImage = {
   blobs: Array<string>;
   digest: string;
+  lacks_platforms: boolean;
   manifests: Array<string>;
   reference: string;
   repository: string;
@@ -388,6 +389,7 @@ export type DrillImageChecks = {
   already_broken: number;
   failed: number;
   failures: Array<DrillImageFailure>;
+  lacking_platforms: number;
   not_tested: number;
   omitted_failures: number;
   pulled: number;
@@ -1854,6 +1856,7 @@ export type Status = {
   tolerance_caveats: Array<string>;
   traffic: Array<Traffic>;
   under_replicated_blobs: number;
+  under_replicated_since_index?: number | null;
   unhealthy_jobs: Array<string>;
   unmet_pushes: number;
   warnings: Array<string>;
