@@ -215,6 +215,20 @@ async fn first_fill_leaves_disk_space_for_pushes_and_resumes_when_it_fits() {
     assert!(has_image(&cluster, new, &image));
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn status_shows_the_set_as_stored_when_the_first_fill_ends() {
+    let mut cluster = Cluster::start(1).await;
+    for (repository, tag, image) in (0..10).map(numbered_image) {
+        let pushed = cluster.client(0).push(&repository, &tag, &image).await;
+        assert_eq!(pushed.unwrap(), 201);
+    }
+    let new = cluster.add_stopped("r2", "learner").await;
+    cluster.run(new);
+    wait_for_code(&cluster.client(new), "/healthz?for=pulls", 200).await;
+    let status = cluster.status(new).await.unwrap();
+    assert_eq!(status["regions"][1]["share"]["ratio"], 1.0, "{status}");
+}
+
 const IMAGES: u64 = 10_000;
 const REPOSITORIES: u64 = 100;
 const LAYER_BYTES: usize = 24 << 10;

@@ -33,6 +33,8 @@ const MAX_CONCURRENT_FETCHES: usize = 32;
 const MAX_CONCURRENT_LARGE_FETCHES: usize = 4;
 const LARGE_BLOB_BYTES: u64 = 1 << 20;
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(15));
+/// Copies are registered in batches, once a second.
+const REGISTRATION_TIMEOUT: Duration = Duration::from_secs(5);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
 /// A blob of the set that this node lacks.
@@ -166,8 +168,23 @@ impl FirstFill {
         let node = self.node.clone();
         let set = images.clone();
         let missing = blocking(move || missing_blobs(&node, &set)).await?;
+        let digests = Vec::from_iter(missing.iter().map(|blob| blob.digest.clone()));
         self.fetch_all(&images, missing).await?;
+        // The records only let `status` and `image where` agree, so pulls need not wait for long.
+        let registered = tokio::time::timeout(REGISTRATION_TIMEOUT, self.wait_registered(&digests));
+        registered.await.unwrap_or(Ok(()))?;
         self.end("it has the images of its set").await?;
+        Ok(())
+    }
+
+    /// Waits until the state records this node's copies of the blobs that still count.
+    async fn wait_registered(&self, digests: &[Digest]) -> io::Result<()> {
+        for digest in digests {
+            while fetchable_blob(&self.node, digest)?.is_some() {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+            tokio::task::coop::consume_budget().await;
+        }
         Ok(())
     }
 
