@@ -58,7 +58,7 @@ async fn refused_and_aborted_drills_are_recorded_and_leave_their_region_overdue(
     wait_until_overdue(&cluster, [1; 3]).await;
     let status = output_text(&roadstead(&cluster, &["status"]));
     for part in [
-        "region-down REFUSED; before that: never",
+        "region-down REFUSED; before that: none",
         "the scheduled drill of region r3 is overdue",
     ] {
         assert!(status.contains(part), "{part}: {status}");

@@ -164,7 +164,7 @@ fn render_details(member: &RegionMember, remote: &BTreeMap<String, u64>) -> Stri
         ("disk free", free(region.disk_free)),
         ("metadata free", free(region.metadata_disk_free)),
         ("blobs", format!("{} ({size})", region.blobs_held)),
-        ("missing blobs", region.blobs_missing.to_string()),
+        ("missing blobs", region.blobs_to_receive().to_string()),
         ("sole replicas", region.sole_copies.to_string()),
         ("in progress", operations_in_progress(member)),
     ];

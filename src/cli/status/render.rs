@@ -39,7 +39,7 @@ pub(super) fn render_report(report: &StatusReport) -> String {
         .optional("LAG", |region| is_reachable(region).then_some(region.lag))
         .optional("ROUND TRIP", round_trip)
         .optional("DISK FREE", |region| region.disk_free.map(output::bytes))
-        .column("BLOBS MISSING", |region| region.blobs_missing)
+        .column("BLOBS MISSING", Region::blobs_to_receive)
         .optional("STORED", |region| {
             Some(format!("{}%", region.share.as_ref()?.percent()))
         })
@@ -138,7 +138,7 @@ fn render_last_drills(
         });
         let Some(drill) = drill else {
             match refusal {
-                Some(refusal) => text += &format!("last drill of {region}: {refusal}never\n"),
+                Some(refusal) => text += &format!("last drill of {region}: {refusal}none\n"),
                 None => never.push(region.as_str()),
             }
             continue;
@@ -359,7 +359,7 @@ mod tests {
         );
         assert_eq!(
             lines[3],
-            "r1      voter  up           1    -           1.5 GiB    0              99%     3 min"
+            "r1      voter  up           1    -           1.5 GiB    1              99%     3 min"
         );
         assert_eq!(
             lines[4],

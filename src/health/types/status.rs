@@ -145,6 +145,12 @@ pub struct Region {
 }
 
 impl Region {
+    /// Returns the number of blobs that this region lacks and should store, at risk or not.
+    pub(crate) fn blobs_to_receive(&self) -> u64 {
+        let pending = self.share.as_ref().map_or(0, |share| share.pending_blobs);
+        pending.max(self.blobs_missing)
+    }
+
     /// Returns the state of the node that votes and stores blobs. `state` differs in that it is
     /// `Up` even if only a standby, one of the region's spare nodes, responds.
     pub(crate) fn active_node_state(&self) -> State {

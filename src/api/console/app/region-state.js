@@ -155,7 +155,7 @@ function describeShare(share) {
  * Returns the number of required blobs that a region lacks.
  * @param {Region} region
  */
-const lackingBlobs = ({ share, blobs_missing: missing }) => Math.max(share?.pending_blobs ?? 0, missing);
+export const lackingBlobs = ({ share, blobs_missing: missing }) => Math.max(share?.pending_blobs ?? 0, missing);
 
 /**
  * Returns the phrases for the share and the lag of a region that lacks required blobs.

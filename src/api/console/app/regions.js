@@ -6,7 +6,7 @@ import { Health } from './health.js';
 import { RegionMap } from './map.js';
 import { Outlook } from './outlook.js';
 import { relaysBetween } from './region-links.js';
-import { describeRegion, hasCurrentCounts, isObserved, mayBeStale, storedPercent } from './region-state.js';
+import { describeRegion, hasCurrentCounts, isObserved, lackingBlobs, mayBeStale, storedPercent } from './region-state.js';
 import { Icon } from './symbols.js';
 import { Action, Bar, Command, Failure, Loading, Table, Time, withCode } from './ui.js';
 import { bytes, counted, duration, list, number, option, sh } from './words.js';
@@ -31,7 +31,7 @@ function useRates(status) {
 }
 
 const lagOf = (region, status) => isObserved(region, status) && !mayBeStale(region.name, status) ? number(region.lag) : '–';
-const missingOf = (region, status) => hasCurrentCounts(status) ? number(region.blobs_missing) : '–';
+const missingOf = (region, status) => hasCurrentCounts(status) ? number(lackingBlobs(region)) : '–';
 const storedOf = ({ share }, status) => share && hasCurrentCounts(status) ? storedPercent(share) : '–';
 const behindOf = ({ share }, status) => share?.behind_seconds != null && hasCurrentCounts(status) ? duration(share.behind_seconds) : '–';
 
