@@ -97,3 +97,27 @@ async fn absent_region_does_not_block_the_removal_of_another() {
     let is_reported = conditions.any(|condition| condition["code"] == "under_replicated");
     assert!(is_reported, "{status}");
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn removal_first_repairs_files_that_the_other_regions_have_lost() {
+    let mut cluster = Cluster::start(1).await;
+    cluster.allow_error("permanently removed");
+    for name in ["r2", "r3"] {
+        cluster.add_region(name, "learner").await;
+    }
+    cluster.wait_ready(TIMEOUT).await;
+    cluster.wait_healthy(TIMEOUT).await;
+    let image = push(&cluster, "app").await;
+    eventually("the image has three replicas", TIMEOUT, || async {
+        (cluster.status(0).await?["under_replicated_blobs"] == 0).then_some(())
+    })
+    .await;
+    wait_for_files(&cluster, 3, &image).await;
+    for region in [0, 1] {
+        std::fs::remove_file(blob_file(&cluster, region, image.blobs[1].0.hex())).unwrap();
+    }
+
+    run_line(&cluster, "region remove r3 --grace 0s --timeout 1m", true);
+    cluster.wait_for_exit(2, TIMEOUT).await;
+    assert!(has_files(&cluster, 0, &image) && has_files(&cluster, 1, &image));
+}

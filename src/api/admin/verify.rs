@@ -15,7 +15,7 @@ use futures_util::future::join_all;
 use tokio::time::Instant;
 
 use crate::api::admin::call::{
-    Api, ApiResult, NodeStatuses, Route, internal_error, node_statuses, route,
+    Api, ApiResult, NodeStatuses, Route, compare_files, internal_error, node_statuses, route,
 };
 use crate::api::endpoints::{VerifyBlobs, VerifyMetadata};
 use crate::api::types::{
@@ -51,7 +51,7 @@ async fn blobs(State(api): State<Api>) -> ApiResult<BlobVerification> {
     let nodes = api.metadata.view().nodes()?;
     let data_nodes = nodes.iter().filter(|node| node.keeps_blobs());
     let regions = data_nodes.map(|node| async {
-        match compare_files(&api, node.id).await {
+        match compare_files(&api, node.id, LIST_TIMEOUT).await {
             Ok(comparison) => describe_comparison(node, comparison),
             Err(reason) => RegionFiles {
                 name: node.region.to_string(),
@@ -93,16 +93,6 @@ fn blobs_without_replica(api: &Api, lost: &LostBlobs) -> io::Result<u64> {
     });
     let blobs: u64 = placements.iter().map(|placement| placement.blobs).sum();
     Ok(blobs.saturating_sub(lost.awaited.len() as u64))
-}
-
-async fn compare_files(api: &Api, node: NodeId) -> Result<peer::CompareResponse, String> {
-    if let Some(registry) = api.local_registry(node) {
-        let comparison = registry.inventory().compare().await;
-        return comparison.map_err(|error| error.to_string());
-    }
-    let request = peer::CompareRequest {};
-    let comparison = api.peers.compare(node, request, LIST_TIMEOUT).await;
-    comparison.map_err(|error| error.to_string())
 }
 
 /// Converts a node's comparison to its API form. `on_record` counts the blobs that the metadata

@@ -377,7 +377,9 @@ fn show_result(
                  restarted. To reuse the name: `roadstead region add {region} --role ROLE`\n"
             )
         } else {
-            "\nnothing was changed\n".to_owned()
+            "\nnothing was changed\nthis preview relies on the metadata; to check the blob files, \
+             run `roadstead verify --blobs`\n"
+                .to_owned()
         }
     })
 }

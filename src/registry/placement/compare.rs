@@ -1,9 +1,11 @@
-//! Compares this node's files with its holder records by name and size, for `roadstead verify`.
+//! Compares this node's files with its holder records by name and size, for `roadstead verify`
+//! and before the removal of another region.
 //!
 //! A holder record is the entry in the replicated state that says that a node stores a blob.
 //!
-//! The comparison changes nothing except the local cache of a bucket. Each difference is checked
-//! twice, so that a blob that was stored or deleted during the listing is not reported.
+//! The comparison changes nothing except the local cache of a bucket, but can request an inventory.
+//! Each difference is checked twice, so that a blob that was stored or deleted during the listing is
+//! not reported.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -89,7 +91,8 @@ impl Inventory {
                 add_difference(&mut unrecorded, digest);
             }
         }
-        if is_changed {
+        // The caller can have only the listed files reported as lost.
+        if is_changed || missing.blobs > MAX_LISTED_DIGESTS as u64 {
             self.node.blobs.request_inventory();
         }
         report.missing = Some(missing);

@@ -7,6 +7,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout_at;
 
 use crate::api::admin::call::error::ApiError;
+use crate::api::admin::call::file_checks::FileChecks;
 use crate::auth::Login;
 use crate::cluster::repair::Repair;
 use crate::consensus::{Metadata, Profile};
@@ -35,6 +36,8 @@ pub struct Api {
     pub tasks: Tasks,
     /// Limits concurrent long metadata queries ("walks"), which [`Api::walk`] runs.
     pub walks: Walks,
+    /// The checks of blob files that precede the removal of a region.
+    pub file_checks: FileChecks,
 }
 
 /// Limits the number of concurrent long metadata queries, each of which occupies a blocking thread

@@ -1,12 +1,14 @@
 //! Looks up cluster nodes and collects their status reports.
 
 use std::io;
+use std::time::Duration;
 
 use crate::api::admin::call::api::Api;
 use crate::api::admin::call::error::ApiError;
 use crate::api::types::RegistryAddresses;
 pub use crate::health::NodeStatuses;
 use crate::health::{self, PeerReports, StatusInputs};
+use crate::model::proto::peer::v1 as peer;
 use crate::model::topology::{NodeId, RegionName, Role};
 use crate::state::query::NodeInfo;
 
@@ -14,6 +16,22 @@ use crate::state::query::NodeInfo;
 pub async fn node_statuses(api: &Api, nodes: &[NodeId]) -> io::Result<NodeStatuses> {
     let (sources, mut none) = (api.health_sources(), PeerReports::default());
     Ok(sources.statuses_and_extras(nodes, &mut none).await?.0)
+}
+
+/// Compares the blob files of `node` with its holder records.
+pub(crate) async fn compare_files(
+    api: &Api,
+    node: NodeId,
+    timeout: Duration,
+) -> Result<peer::CompareResponse, String> {
+    if let Some(registry) = api.local_registry(node) {
+        let comparison = tokio::time::timeout(timeout, registry.inventory().compare()).await;
+        let comparison = comparison.map_err(|_| "the listing of its files timed out".to_owned())?;
+        return comparison.map_err(|error| error.to_string());
+    }
+    let request = peer::CompareRequest {};
+    let comparison = api.peers.compare(node, request, timeout).await;
+    comparison.map_err(|error| error.to_string())
 }
 
 /// Returns the nodes that store blobs, sorted by region. With `only`, returns that region's nodes,

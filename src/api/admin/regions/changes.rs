@@ -10,9 +10,12 @@
 use axum::Json;
 use axum::extract::{Path, Query, State};
 
-use crate::api::admin::call::{Api, ApiError, ApiResult, Body, Caller, Route, gather, route};
+use crate::api::admin::call::{
+    Api, ApiError, ApiResult, Body, Caller, FileCheck, Route, gather, route,
+};
 use crate::api::admin::regions::join_tokens::revoke_all;
 use crate::api::admin::regions::node::{HINT, member_node, unfinished_pushes};
+use crate::api::admin::regions::remaining_files::{CHECK_IN_PROGRESS, check_remaining_files};
 use crate::api::admin::regions::removal::{
     Obstacle, QUORUM_HINT, check_remaining_replicas, plan_removal, under_replication_warning,
 };
@@ -192,14 +195,25 @@ async fn remove(
         return Err(ApiError::conflict(reason, hint));
     }
     if !force {
-        check_remaining_replicas(&api.metadata.view(), &node, &inputs.serving())?;
+        let serving = inputs.serving();
+        let hint =
+            "nothing was changed; `roadstead region remove` waits until the region can be removed";
+        match check_remaining_files(&api, &node, &serving).await? {
+            FileCheck::Passed => {}
+            FileCheck::Running => {
+                return Err(ApiError::service_unavailable(CHECK_IN_PROGRESS, hint));
+            }
+            FileCheck::Failed(reason) => return Err(ApiError::conflict(reason, hint)),
+        }
+        check_remaining_replicas(&api.metadata.view(), &node, &serving)?;
     }
     let unfinished = unfinished_pushes(&api, &node).await;
     let remove = Command::Remove(pb::Remove {
         node: node.id.0,
         forced: force,
-        // True if the region confirmed that no unfinished push depends on it.
-        vouches_for_nothing: unfinished == Some((0, 0)),
+        // True if the region confirmed that no unfinished push depends on it. A drain that
+        // started during this request has had no check of the files, so it must not be enough.
+        vouches_for_nothing: node.draining && unfinished == Some((0, 0)),
     });
     let detail = if force { "forced" } else { "" };
     caller

@@ -10,8 +10,9 @@ use std::io;
 use axum::Json;
 use axum::extract::{Path, Query, State};
 
-use crate::api::admin::call::{Api, ApiError, ApiResult, Caller, Route, gather, route};
-use crate::api::admin::regions::node::{unfinished_pushes, unknown_region};
+use crate::api::admin::call::{Api, ApiError, ApiResult, Caller, FileCheck, Route, gather, route};
+use crate::api::admin::regions::node::{member_node, unfinished_pushes, unknown_region};
+use crate::api::admin::regions::remaining_files::{CHECK_IN_PROGRESS, check_remaining_files};
 use crate::api::admin::regions::removal::{Obstacle, plan_removal};
 use crate::api::endpoints::{GetRegion, ListRegions, PreviewRemoval};
 use crate::api::types::{
@@ -88,10 +89,20 @@ async fn preview_removal(
     let serving = inputs.serving();
     let member = member(&api, &status, find(&status, &name)?, &nodes, &serving).await?;
     let plan = plan_removal(&api, &inputs, &status, &name, force).await?;
+    let mut waits_for = removal_blockers(&member);
+    // The check comes last, so that its result is recent when the removal starts.
+    if waits_for.is_empty() && !force {
+        let node = member_node(&api, &name)?;
+        match check_remaining_files(&api, &node, &serving).await? {
+            FileCheck::Passed => {}
+            FileCheck::Running => waits_for.push(CHECK_IN_PROGRESS.to_owned()),
+            FileCheck::Failed(reason) => waits_for.push(reason),
+        }
+    }
     let reason = |(Obstacle::Outage(reason, _) | Obstacle::Rule(reason))| reason;
     Ok(Json(Removal {
         refused: plan.obstacle.map(reason),
-        waits_for: removal_blockers(&member),
+        waits_for,
         tolerance: plan.tolerance,
         member,
         lost_blobs: plan.lost.0,

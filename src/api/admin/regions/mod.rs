@@ -11,6 +11,7 @@ pub mod members;
 mod node;
 pub mod preferred_leader;
 pub(crate) mod reclaim;
+mod remaining_files;
 pub(crate) mod remote;
 mod removal;
 pub mod replacement;
