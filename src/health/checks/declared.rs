@@ -39,8 +39,8 @@ impl StatusInputs {
         }));
         all.extend(describe(codes::REGION_NOT_MEMBER, &surplus, |names| {
             format!(
-                "has regions that are not members ({names}); start their nodes, or delete the \
-                 entries of regions that will not join"
+                "has regions that are not members ({names}); delete the entry of a region that was \
+                 removed or will not join, or start the node of a new region"
             )
         }));
     }

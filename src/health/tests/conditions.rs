@@ -253,5 +253,6 @@ fn a_configuration_that_differs_from_the_membership_names_the_step() {
         "{lacking}"
     );
     let surplus = warnings(Role::Voter, "r1 r2 r3 r4");
-    assert!(surplus.contains("are not members (r4)"), "{surplus}");
+    let advice = "are not members (r4); delete the entry of a region that was removed";
+    assert!(surplus.contains(advice), "{surplus}");
 }

@@ -441,7 +441,7 @@ codes! {
     );
     REGION_NOT_MEMBER = Code::warning("region_not_member").described(
         "A node's `cluster.regions` lists a region that has not joined, or that was removed.",
-        "Start the region's node, or delete its entry from `cluster.regions`.",
+        "Delete a removed region from `cluster.regions`, or start the node of a new region.",
         "operate/regions.md#roles-and-the-region-list",
     );
     ROLE_DIFFERS = Code::warning("role_differs").described(
