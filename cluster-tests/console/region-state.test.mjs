@@ -30,6 +30,8 @@ const CASES = {
   'an unreachable region that is behind': ['critical: unreachable, lacks 6 blobs, 3 min behind', set({ state: 'unreachable', share: shareOf(4, 6, 180) })],
   'a first fill': ['syncing: filling: 2 of 5 images, metadata up to date, lacks 6 blobs, 40% stored, 9 s behind',
     set({ first_fill: { done_images: 2, total_images: 5 }, share: shareOf(4, 6, 9) })],
+  'a first fill without its images': ['syncing: filling: choosing the images, metadata up to date, lacks 6 blobs, 40% stored, 9 s behind',
+    set({ first_fill: { done_images: 0, total_images: 0 }, share: shareOf(4, 6, 9) })],
   'a region during the backfill of another': ['ok: up to date, complete', status => Object.assign(status.regions[2], { blobs_held: 1, blobs_missing: 9 })],
   'a small lag': ['ok: 3 entries behind, complete', set({ lag: 3 })],
   'a backfill': ['syncing: metadata up to date, lacks 6 blobs', set({ blobs_held: 4, blobs_missing: 6 })],

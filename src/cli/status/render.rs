@@ -229,7 +229,10 @@ pub fn state(region: &Region) -> String {
         text.push_str(", bucket failing");
     }
     if let (Some(fill), None) = (&region.first_fill, &region.catching_up) {
-        text += &format!(", filling {}/{}", fill.done_images, fill.total_images);
+        match fill.total_images {
+            0 => text.push_str(", choosing images to fill"),
+            total => text += &format!(", filling {}/{total}", fill.done_images),
+        }
     }
     let Some(catching_up) = &region.catching_up else {
         return text;

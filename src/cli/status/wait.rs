@@ -190,6 +190,9 @@ impl FirstFills {
         let regions = report.status.regions.iter();
         let filling = regions.filter(|region| self.0.contains(&region.name));
         let fills = Vec::from_iter(filling.map(|region| match &region.first_fill {
+            Some(fill) if fill.total_images == 0 => {
+                format!("{} (choosing the images)", region.name)
+            }
             Some(fill) => format!(
                 "{} ({} of {} images)",
                 region.name, fill.done_images, fill.total_images
@@ -302,6 +305,18 @@ mod tests {
         assert_eq!(first_fills(&report), None);
         report.conditions = Some(vec![codes::FIRST_FILL.of_cluster("filling")]);
         assert_eq!(first_fills(&report).unwrap(), "first fill of a new region");
+        report.status.regions[1].first_fill = Some(FirstFill {
+            done_images: 0,
+            total_images: 0,
+        });
+        assert_eq!(
+            first_fills(&report).unwrap(),
+            "first fill of r2 (choosing the images)"
+        );
+        assert_eq!(
+            state(&report.status.regions[1]),
+            "up, choosing images to fill"
+        );
         report.status.regions[1].first_fill = Some(FirstFill {
             done_images: 12,
             total_images: 100,

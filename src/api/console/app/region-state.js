@@ -110,7 +110,10 @@ function describeProblems(region, status) {
   if (region.state !== 'up') facts.push({ text: region.state, level: 'degraded' });
   if (region.out_of_service) facts.push({ text: facts.length ? region.out_of_service : `up, ${region.out_of_service}`, level: 'warning' });
   const { first_fill: fill } = region;
-  if (fill) facts.push({ text: `filling: ${fill.done_images} of ${counted(fill.total_images, 'image')}`, level: 'syncing' });
+  if (fill) {
+    const progress = fill.total_images ? `${fill.done_images} of ${counted(fill.total_images, 'image')}` : 'choosing the images';
+    facts.push({ text: `filling: ${progress}`, level: 'syncing' });
+  }
   if (facts.length) return facts;
   const levels = conditionsAbout(region.name, status).map(conditionLevel);
   if (levels.includes('degraded')) return [{ text: 'degraded', level: 'degraded' }];
