@@ -216,6 +216,11 @@ async fn narrowing_regions_releases_replicas() {
     assert_eq!(client.push("other/app", "v1", &shared).await.unwrap(), 201);
     wait_everywhere(&cluster, &image).await;
     wait_everywhere(&cluster, &shared).await;
+    // The allowed regions have lost a file without noticing, so r3 must keep it until they repair it.
+    cluster.wait_healthy(TIMEOUT).await;
+    for i in [0, 1] {
+        std::fs::remove_file(blob_file(&cluster, i, image.blobs[1].0.hex())).unwrap();
+    }
     set(&cluster, 1, &["set", "eu", "regions=r1,r2"]);
     let is_released = || async { (stored_blob_count(&cluster, 2, &image) == 0).then_some(()) };
     // After a pass, a node pauses for 20 times its duration, which is seconds on a busy machine.

@@ -22,11 +22,11 @@ use crate::model::oci::{Digest, RepositoryName};
 use crate::model::proto::peer::v1 as peer;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
-use crate::model::topology::NodeId;
 use crate::registry::error::Error;
 use crate::registry::links::table::Links;
 use crate::registry::local::node::LocalNode;
 use crate::registry::local::replicas::HeldCursor;
+use crate::registry::placement::confirm::confirmed_elsewhere;
 use crate::registry::push::replicator::Replicator;
 use crate::registry::push::transfer::{LinkedBlob, Transfer};
 use crate::registry::uploads::service::Uploads;
@@ -36,9 +36,6 @@ const HANDOVER_INTERVAL: Duration = Duration::from_secs(2);
 /// After a scan of its replicas, a remote learner pauses this many times as long.
 const RELEASE_PAUSE_FACTOR: u32 = 5;
 const STAT_TIMEOUT: Duration = Duration::from_secs(2);
-/// The deadline for looking up a batch of blobs in another region.
-const BATCH_STAT_TIMEOUT: Duration = Duration::from_secs(10);
-const STAT_BATCH_SIZE: usize = 100;
 
 /// Counts the state on this node that clients rely on and that is not replicated.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -98,53 +95,13 @@ impl Drain {
                     blobs.push((digest.to_string(), blob.replica_holders()));
                 }
             }
-            let digests = self.confirmed_elsewhere(&blobs).await?;
+            let digests = confirmed_elsewhere(node, &blobs).await?;
             if !digests.is_empty() {
                 node.submit(Body::Release(pb::Release { digests })).await?;
             }
             tokio::task::yield_now().await;
         }
         Ok(())
-    }
-
-    /// Returns the digests of those `blobs` whose file some live holder has, and none lacks. A holder
-    /// record can outlive its file. The lookup makes the holder report the loss, which starts a repair.
-    async fn confirmed_elsewhere(
-        &self,
-        blobs: &[(String, Vec<NodeId>)],
-    ) -> io::Result<Vec<String>> {
-        let (mut found, mut missing) = (BTreeSet::new(), BTreeSet::new());
-        let (nodes, peers) = (self.node.view().nodes()?, &self.node.peers);
-        for holder in nodes {
-            if !holder.is_live() || !peers.is_reachable(holder.id) {
-                continue;
-            }
-            let mut digests = Vec::new();
-            for (digest, holders) in blobs {
-                if holders.contains(&holder.id) {
-                    digests.push(digest.clone());
-                }
-            }
-            for batch in digests.chunks(STAT_BATCH_SIZE) {
-                let request = peer::StatRequest {
-                    repository: String::new(),
-                    digest: batch[0].clone(),
-                    further: batch[1..].to_vec(),
-                };
-                let Ok(first) = peers.stat(holder.id, request, BATCH_STAT_TIMEOUT).await else {
-                    break;
-                };
-                let stats = std::iter::once(&first).chain(&first.further);
-                for (digest, stat) in batch.iter().zip(stats) {
-                    if stat.has_file {
-                        found.insert(digest.clone());
-                    } else {
-                        missing.insert(digest.clone());
-                    }
-                }
-            }
-        }
-        Ok(found.difference(&missing).cloned().collect())
     }
 
     async fn hand_over_links(&self) -> Result<(), Error> {

@@ -2,6 +2,7 @@
 
 mod backfill;
 mod compare;
+mod confirm;
 pub(super) mod drain;
 pub(super) mod eviction;
 pub(super) mod first_fill;

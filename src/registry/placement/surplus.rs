@@ -5,7 +5,8 @@
 //! copy. A blob's `wanted` field has the replication policies of its repositories.
 //!
 //! Invariants:
-//! - A replica is deleted only after a log entry has released it (G5).
+//! - A replica is deleted only after a log entry has released it (G5), and the other holders have
+//!   confirmed that they have its file.
 //! - A file is kept while a receipt pins it, a repository that allows this region links it locally,
 //!   too few reachable regions have replicas, or this node's state is stale (A1).
 //! - The digest's lock is held from the decision to the unlink (A7), and the blob's local links are
@@ -23,6 +24,7 @@ use crate::model::policy::Regions;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::registry::error::Error;
+use crate::registry::placement::confirm::confirmed_elsewhere;
 use crate::registry::placement::eviction::Evictor;
 use crate::util::worklist::{Items, Worklist};
 
@@ -172,14 +174,16 @@ impl Evictor {
                     continue;
                 }
                 match blob.holders.iter().find(|holder| holder.node == own_id) {
-                    Some(holder) if holder.counted => replicas.push(digest.to_string()),
+                    Some(holder) if holder.counted => {
+                        replicas.push((digest.to_string(), blob.replica_holders()));
+                    }
                     Some(_) => cached_copies.push(digest.clone()),
                     None => {}
                 }
                 surplus.push(digest.clone());
             }
-            if !replicas.is_empty() {
-                let digests = replicas;
+            let digests = confirmed_elsewhere(&self.node, &replicas).await?;
+            if !digests.is_empty() {
                 // `Release` removes this node as a holder if the other replicas satisfy the policy.
                 let release = Body::Release(pb::Release { digests });
                 self.node.submit(release).await?;
