@@ -1,5 +1,7 @@
 //! Reads a stored drill report of any release.
 
+use std::collections::BTreeSet;
+
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -30,6 +32,17 @@ pub(super) struct Report {
     unmeasured_regions: Vec<IgnoredAny>,
     #[serde(default)]
     client_version: Option<IgnoredAny>,
+    #[serde(default)]
+    images: Option<Images>,
+    /// The regions that have joined since the drill. The report describes at most their predecessors.
+    #[serde(skip)]
+    pub newer_regions: BTreeSet<String>,
+}
+
+#[derive(Deserialize)]
+struct Images {
+    #[serde(default)]
+    unreadable: Option<u64>,
 }
 
 #[derive(Deserialize)]
@@ -46,6 +59,16 @@ impl Report {
             report.results = report.results_from_sentences();
         }
         Some(report)
+    }
+
+    /// Returns whether the drill targeted the current member with this name.
+    pub fn targets(&self, region: &str) -> bool {
+        self.region == region && !self.newer_regions.contains(region)
+    }
+
+    /// Returns the number of images that were unreadable before the fault, if the drill determined it.
+    pub fn unreadable_images(&self) -> Option<u64> {
+        self.images.as_ref()?.unreadable
     }
 
     pub fn is_refused(&self) -> bool {

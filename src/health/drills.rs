@@ -1,5 +1,5 @@
 //! Summarizes the stored drill reports for the status: each region's last drill, the checks that
-//! have failed and not passed since, and the overdue drills.
+//! have failed and not passed since, the unreadable images, and the overdue drills.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,7 +8,7 @@ use bytes::Bytes;
 use crate::health::drill_report::Report;
 use crate::health::types::{LastDrill, Region};
 use crate::model::conditions::{Condition, codes};
-use crate::model::drill_checks::{CheckId, Subject};
+use crate::model::drill_checks::{CheckId, Kind, SCRUB_HINT, Subject};
 
 /// The regions and URLs that exist now.
 pub(super) struct Subjects<'a> {
@@ -18,8 +18,9 @@ pub(super) struct Subjects<'a> {
 }
 
 impl Subjects<'_> {
-    fn has_region(&self, name: &str) -> bool {
-        self.regions.iter().any(|it| it.name == name)
+    /// Returns whether the region that `report` calls `name` is still a member.
+    fn has_region(&self, report: &Report, name: &str) -> bool {
+        self.regions.iter().any(|it| it.name == name) && !report.newer_regions.contains(name)
     }
 
     fn may_publish(&self, url: &str) -> bool {
@@ -29,27 +30,27 @@ impl Subjects<'_> {
     /// Returns the failed checks of `report` that still need a drill, given the `later` reports.
     fn open_failures<'r>(&self, report: &'r Report, later: &[Report]) -> Vec<&'r CheckId> {
         let mut drilled = [&report.region].into_iter().chain(&report.peer_region);
-        if report.passed || !drilled.all(|it| self.has_region(it)) {
+        if report.passed || !drilled.all(|it| self.has_region(report, it)) {
             return Vec::new();
         }
         let repeats = later.iter().filter(|it| it.has_same_fault(report));
         let repeated = Vec::from_iter(repeats.flat_map(|it| &it.results).map(|it| &it.id));
         let failed = report.results.iter().filter(|it| !it.ok).map(|it| &it.id);
         failed
-            .filter(|id| !self.is_settled(id, &repeated))
+            .filter(|id| !self.is_settled(report, id, &repeated))
             .collect()
     }
 
     /// Returns whether the `failed` check needs no further drill, given the checks that were `repeated`
     /// since. If a repetition has failed too, its own report has the warning.
-    fn is_settled(&self, failed: &CheckId, repeated: &[&CheckId]) -> bool {
+    fn is_settled(&self, report: &Report, failed: &CheckId, repeated: &[&CheckId]) -> bool {
         let of_same_kind = || repeated.iter().filter(|it| it.kind == failed.kind);
         if of_same_kind().any(|it| it.subject_name() == failed.subject_name()) {
             return true;
         }
         match &failed.subject {
             None => false,
-            Some(Subject::Region(name)) => !self.has_region(name),
+            Some(Subject::Region(name)) => !self.has_region(report, name),
             Some(Subject::Url(url)) => !self.may_publish(url),
             // The cluster cannot see such a name disappear, so a published one has to take its place.
             Some(Subject::UnlistedUrl(url)) => {
@@ -80,8 +81,13 @@ pub struct DrillHistory {
 }
 
 impl DrillHistory {
-    pub(super) fn read(stored: &[Bytes]) -> DrillHistory {
-        let reports = stored.iter().filter_map(|report| Report::parse(report));
+    /// Takes each report with the regions that have joined since, newest first.
+    pub(super) fn read(stored: Vec<(Bytes, BTreeSet<String>)>) -> DrillHistory {
+        let reports = stored.into_iter().filter_map(|(report, newer_regions)| {
+            let mut report = Report::parse(&report)?;
+            report.newer_regions = newer_regions;
+            Some(report)
+        });
         DrillHistory {
             reports: reports.collect(),
             overdue: BTreeSet::new(),
@@ -104,11 +110,25 @@ impl DrillHistory {
         self.overdue.iter().map(warning).collect()
     }
 
+    /// Returns a warning if the last drill that read the real images found unreadable ones. Every
+    /// account sees it, so it names no image.
+    pub(super) fn unreadable_images(&self) -> Option<Condition> {
+        let mut reports = self.reports.iter();
+        let (id, count) =
+            reports.find_map(|report| Some((&report.id, report.unreadable_images()?)))?;
+        (count > 0).then(|| {
+            codes::DRILL_IMAGES_UNREADABLE.of_cluster(format!(
+                "a drill could not read {count} image(s) even before its fault; see `roadstead drill \
+                 report {id}`, and repeat a drill after the repair; {SCRUB_HINT}"
+            ))
+        })
+    }
+
     /// Returns the latest attempt to drill each region, where that attempt was refused.
     pub(super) fn refusals_of(&self, regions: &[Region]) -> BTreeMap<String, LastDrill> {
         let refusal = |region: &Region| {
             let mut reports = self.reports.iter();
-            let latest = reports.find(|report| report.region == region.name)?;
+            let latest = reports.find(|report| report.targets(&region.name))?;
             latest
                 .is_refused()
                 .then(|| (region.name.clone(), summarize(latest)))
@@ -120,7 +140,7 @@ impl DrillHistory {
     pub(super) fn last_of(&self, regions: &[Region]) -> BTreeMap<String, Option<LastDrill>> {
         let last = |region: &Region| {
             let mut started = self.reports.iter().filter(|report| !report.is_refused());
-            let report = started.find(|report| report.region == region.name)?;
+            let report = started.find(|report| report.targets(&region.name))?;
             Some(summarize(report))
         };
         regions
@@ -136,14 +156,18 @@ impl DrillHistory {
         for (age, report) in self.reports.iter().enumerate() {
             let (region, scenario, id) = (&report.region, &report.scenario, &report.id);
             let failed = subjects.open_failures(report, &self.reports[..age]);
+            let has_failed_images = failed.iter().any(|check| check.kind == Kind::Images);
             let failed =
                 BTreeSet::from_iter(failed.iter().map(|it| format!("{:?}", it.to_string())));
             if !failed.is_empty() {
-                let message = format!(
+                let mut message = format!(
                     "the {scenario} drill of region {region} failed, and no later one has passed \
                      {}; see `roadstead drill report {id}`, and repeat the drill",
                     Vec::from_iter(failed).join(", ")
                 );
+                if has_failed_images {
+                    message += &format!("; {SCRUB_HINT}");
+                }
                 let condition = codes::DRILL_FAILED.of_cluster(message);
                 conditions.push(condition.about(format!("region {region}")));
             }
@@ -158,7 +182,7 @@ mod tests {
 
     use super::*;
     use crate::health::tests::three_regions;
-    use crate::model::drill_checks::{CheckResult, Kind};
+    use crate::model::drill_checks::CheckResult;
 
     const NAME: &str = "https://lb";
 
@@ -191,9 +215,10 @@ mod tests {
     /// Takes the oldest report first.
     fn history(reports: &[&Value]) -> DrillHistory {
         let stored = reports.iter().enumerate().rev().map(|(n, report)| {
-            Bytes::from(with((*report).clone(), "id", format!("d-{n}").into()).to_string())
+            let report = with((*report).clone(), "id", format!("d-{n}").into());
+            (Bytes::from(report.to_string()), BTreeSet::new())
         });
-        DrillHistory::read(&Vec::from_iter(stored))
+        DrillHistory::read(stored.collect())
     }
 
     /// Returns the warnings of a cluster of r1 to r3 that publishes `urls`.
@@ -322,5 +347,45 @@ mod tests {
         let old = old_drill("https://lb fails over within 15.0 s", true, 0);
         let last = history(&[&old]).last_of(&regions).remove("r2").flatten();
         assert_eq!(last.unwrap().checks_not_tested, 1, "0.7.0 judges no pulls");
+    }
+
+    #[test]
+    fn unreadable_images_are_a_warning_until_a_drill_finds_none() {
+        let without_images = drill(&[(Kind::Drill.into(), true)]);
+        let [found, unknown, none] = [Some(2), None, Some(0)].map(|count| {
+            let images = json!({"unreadable": count, "failures": [{"image": "payroll/app:v1"}]});
+            with(without_images.clone(), "images", images)
+        });
+        let warning = history(&[&found, &unknown, &without_images]).unreadable_images();
+        let message = warning.unwrap().message;
+        for part in ["2 image(s)", "drill report d-0", SCRUB_HINT] {
+            assert!(message.contains(part), "{message}");
+        }
+        assert!(!message.contains("payroll"), "{message}");
+        assert!(history(&[&found, &none]).unreadable_images().is_none());
+    }
+
+    #[test]
+    fn only_the_warning_about_failed_images_recommends_an_integrity_check() {
+        for (kind, expected) in [(Kind::Images, true), (Kind::Pushes, false)] {
+            let found = warnings(&[&drill(&[(kind.in_region("r1"), false)])], None);
+            assert_eq!(found[0].contains(SCRUB_HINT), expected, "{found:?}");
+        }
+    }
+
+    #[test]
+    fn a_new_region_inherits_no_result_from_a_removed_one_of_its_name() {
+        let regions = &three_regions(&[1, 2, 3]).evaluate().regions;
+        let failed = drill(&[(Kind::Pushes.in_region("r3"), false)]);
+        for (newer, expected) in [("r1", (1, true)), ("r2", (0, false)), ("r3", (0, true))] {
+            let mut history = history(&[&failed]);
+            history.reports[0].newer_regions.insert(newer.to_owned());
+            let warnings = history.failures(&Subjects {
+                regions,
+                urls: None,
+            });
+            let has_drill = history.last_of(regions)["r2"].is_some();
+            assert_eq!((warnings.len(), has_drill), expected, "{newer}");
+        }
     }
 }

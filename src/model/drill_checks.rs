@@ -9,6 +9,8 @@ use serde::{Deserialize, Serialize};
 pub(crate) const DRILL_HEADER: &str = "roadstead-drill";
 /// The bytes that such a read returns of a blob.
 pub(crate) const DRILL_READ_BYTES: u64 = 512;
+/// The next step for an image that a drill could not read. The drill itself corrects no record.
+pub(crate) const SCRUB_HINT: &str = "if layer files are missing, `roadstead scrub run` corrects the replica records and repairs the files";
 
 /// What a check observes.
 #[derive(

@@ -97,6 +97,8 @@ async fn drill_fails_if_the_survivors_lack_a_layer_of_a_running_image() {
     assert_eq!(failed["addresses"], json!(["r1", "r2"]));
     assert!(failed["error"].to_string().contains(layer), "{failed}");
     assert_eq!(images["failures"][1]["image"], "team/app:blocked");
+    assert_eq!(images["unreadable"], 0, "a block is deliberate: {report}");
+    assert!(output_text(&output).contains("`roadstead scrub run`"));
     assert!(!files[0].exists() && !files[1].exists(), "not repaired");
     assert_only_drill_reads_are_recorded(&client, "team/app").await;
 }

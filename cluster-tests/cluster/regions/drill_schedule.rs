@@ -35,8 +35,8 @@ async fn refused_and_aborted_drills_are_recorded_and_leave_their_region_overdue(
     let cluster = Cluster::start(3).await;
     cluster.wait_healthy(TIMEOUT).await;
     wait_until_overdue(&cluster, [0; 3]).await;
-    // After a second refusal, the next region has its turn.
-    for target in ["region-down r1", "region-down r1", "region-down r2"] {
+    // No other region can be drilled either, so r1 keeps its turn.
+    for target in ["region-down r1"; 3] {
         let line = "drill run region-down --rotate --every 1s --as markdown";
         let refused = roadstead(&cluster, &Vec::from_iter(line.split(' ')));
         assert_eq!(refused.status.code(), Some(2), "{}", output_text(&refused));
@@ -75,6 +75,16 @@ async fn refused_and_aborted_drills_are_recorded_and_leave_their_region_overdue(
     assert!(pending.contains("has not finished"), "{pending}");
     let beside = run_line(&cluster, "drill run leader-move --rotate --every 7d", false);
     assert!(beside.contains("region r2 is out of service"), "{beside}");
+    let drills = client.json("/api/v1/drills").await.unwrap();
+    let checks = drills["reports"][0]["preconditions"].as_array().unwrap();
+    assert_eq!(checks.len(), 1, "only the cause is reported: {drills}");
+    // Mistakes in the command line leave no record.
+    run_line(&cluster, "drill run region-down --region r1", false);
+    run_line(
+        &cluster,
+        "drill run slow-link --region r1 --confirm r1",
+        false,
+    );
     run_line(&cluster, "drill abort", true);
     let history = run_line(&cluster, "drill history", true);
     assert_eq!(history.matches("REFUSED").count(), 4, "{history}");
@@ -135,4 +145,39 @@ async fn scheduled_drills_take_the_regions_in_turn() {
             .unwrap()
     };
     assert!(deadline("r3") < deadline("r1") && deadline("r1") < deadline("r2"));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn a_learner_that_is_down_is_skipped_and_blocks_no_other_drill() {
+    let mut cluster = Cluster::start_with(3, &[("ROADSTEAD_DRILLS__ENABLED", "true")]).await;
+    // Its name gives the learner the first turn.
+    let learner = cluster.add_region("edge", "learner").await;
+    eventually("the learner has joined", TIMEOUT, || async {
+        (cluster.status(0).await?["regions"].as_array()?.len() == 4).then_some(())
+    })
+    .await;
+    cluster.wait_healthy(TIMEOUT).await;
+    let line = format!(
+        "drill run region-down --rotate --every 7d {} -o json --server {}",
+        short_drill(),
+        cluster.servers()
+    );
+    let url = format!("http://{}", cluster.registry(learner));
+    cluster.kill(learner);
+    eventually("only the learner is down", TIMEOUT, || async {
+        let status = cluster.status(0).await?;
+        let is_down = status["warnings"]
+            .to_string()
+            .contains("edge is unreachable");
+        (is_down && status["healthy"] == true).then_some(())
+    })
+    .await;
+
+    let report = expect_success(&run_async(&Vec::from_iter(line.split(' '))).await);
+    assert_eq!(report["region"], "r1", "{report}");
+    assert!(report["not_tested"].to_string().contains(&url), "{report}");
+    let drills = cluster.client(1).json("/api/v1/drills").await.unwrap();
+    assert_eq!(drills["reports"][1]["region"], "edge", "{drills}");
+    assert_eq!(drills["reports"][1]["unfinished"], "refused", "{drills}");
 }

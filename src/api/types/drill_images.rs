@@ -69,6 +69,10 @@ pub(crate) struct ImageChecks {
     pub failed: u64,
     /// The other images that an address did not serve before the fault.
     pub already_broken: u64,
+    /// The images whose read failed before the fault with another error than 403 or 404. Absent if the drill found
+    /// none, but did not read every selected image before the fault.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub unreadable: Option<u64>,
     /// The other images, of which some read did not finish in time, or was rejected with 401 or 429.
     pub not_tested: u64,
     /// The failed images, and then those that were already broken.
@@ -91,6 +95,9 @@ pub(crate) struct ImageFailure {
     pub error: String,
     /// Whether the read failed before the fault, which does not fail the drill.
     pub is_already_broken: bool,
+    /// Whether some address failed with another error than 403 or 404.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub is_unreadable: bool,
 }
 
 impl ImageChecks {

@@ -305,6 +305,9 @@ pub(crate) struct DrillReport {
     /// Present if the drill has no result. `passed` is then false, and `problems` has the reason.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub unfinished: Option<Unfinished>,
+    /// Whether the target region has since been removed, and a new region has taken its name.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub predates_region: bool,
     #[serde(flatten)]
     pub context: DrillContext,
 }
@@ -435,6 +438,7 @@ impl DrillReport {
             client_version: None,
             images: None,
             unfinished: Some(unfinished),
+            predates_region: false,
             context: DrillContext {
                 preconditions: plan.checks.clone(),
                 ..DrillContext::default()

@@ -13,7 +13,7 @@ use crate::cli::connection::Connection;
 use crate::cli::drill::export::{ReportFormat, render};
 use crate::cli::drill::plan::{ScenarioArgs, check_preflight, plan};
 use crate::cli::drill::run::{RunCommand, run as run_drill};
-use crate::cli::drill::{preconditions, report};
+use crate::cli::drill::{preconditions, report, rotation};
 use crate::cli::output::Format;
 use crate::cli::{maintenance, output, test_policy};
 use crate::client::{Client, Failure};
@@ -67,7 +67,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
         Command::Plan(mut scenario) => {
             let uses_socket = connection.data_dir.is_some();
             let client = connection.open()?;
-            scenario.resolve_rotation(&client).await?;
+            rotation::resolve(&mut scenario, &client.clone().quiet(), !uses_socket).await?;
             let (plan, client) = if uses_socket {
                 output::eprint("note: `--data-dir` leaves the registry addresses unchecked\n");
                 let plan = plan(&client, &scenario.request(), scenario.force).await?;

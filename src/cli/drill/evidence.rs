@@ -10,9 +10,11 @@ use tokio::signal::unix::{SignalKind, signal};
 
 use crate::api::endpoints::{GetStatus, GetWhoAmI, RecordUnfinishedDrill};
 use crate::api::types::{
-    DrillContext, DrillEvent, DrillPlan, DrillReport, DrillRequest, Unfinished, new_drill_id,
+    DrillCheck, DrillContext, DrillEvent, DrillPlan, DrillReport, DrillRequest, Unfinished,
+    new_drill_id,
 };
 use crate::cli::drill::export::{ReportFormat, render};
+use crate::cli::drill::plan::check_preflight;
 use crate::cli::drill::report;
 use crate::cli::output::Format;
 use crate::client::{Client, Failure};
@@ -86,13 +88,35 @@ impl Evidence {
         region.clone_into(&mut self.draft.borrow_mut().region);
     }
 
+    /// Returns the target region, which is empty while it is unknown.
+    pub fn region(&self) -> String {
+        self.draft.borrow().region.clone()
+    }
+
     pub fn planned(&self, plan: &DrillPlan) {
         self.targets(&plan.region);
-        let mut checks = plan.checks.clone();
-        for check in &mut checks {
-            check.detail = shorten(&check.detail);
+        self.draft.borrow_mut().context.preconditions = shortened_checks(plan);
+    }
+
+    /// Stores the refusal of a region that the rotation skips.
+    pub async fn record_skipped(&self, plan: &DrillPlan) {
+        let Err(failure) = check_preflight(plan) else {
+            return;
+        };
+        let region = &plan.region;
+        let reason = failure.message();
+        self.format.note(&format!("skipping {region}: {reason}"));
+        let mut body = self.draft.borrow().clone();
+        body.id = new_drill_id();
+        body.region.clone_from(region);
+        body.problems = vec![shorten(reason)];
+        body.context.preconditions = shortened_checks(plan);
+        if let Err(error) = self.client.send(RecordUnfinishedDrill { body }).await {
+            self.format.note(&format!(
+                "failed to record the refusal of {region}: {}",
+                error.message()
+            ));
         }
-        self.draft.borrow_mut().context.preconditions = checks;
     }
 
     pub fn started(&self, id: &str) {
@@ -152,6 +176,14 @@ impl Evidence {
             text.unwrap_or_default()
         });
     }
+}
+
+fn shortened_checks(plan: &DrillPlan) -> Vec<DrillCheck> {
+    let mut checks = plan.checks.clone();
+    for check in &mut checks {
+        check.detail = shorten(&check.detail);
+    }
+    checks
 }
 
 fn shorten(message: &str) -> String {

@@ -67,7 +67,16 @@ pub struct RunArgs {
     max_pull_errors: u64,
     /// Confirm the target region by name (required for all scenarios except leader-move and region-drain)
     #[arg(long, value_name = "REGION")]
-    pub confirm: Option<RegionName>,
+    confirm: Option<RegionName>,
+}
+
+impl RunArgs {
+    /// Returns whether a drill of `region` has its confirmation, or needs none.
+    pub fn confirms(&self, region: &str) -> bool {
+        !self.scope.request().scenario.simulates_fault()
+            || self.scope.interval_seconds.is_some()
+            || self.confirm.as_ref().map(RegionName::as_str) == Some(region)
+    }
 }
 
 /// The events of a drill, which are also printed as they occur.
@@ -207,8 +216,7 @@ fn lacks_shared_name(plan: &DrillPlan, addresses: &Addresses) -> bool {
 
 /// Requires `--confirm` to name the target region if the scenario simulates a fault there.
 fn check_confirmed(args: &RunArgs, plan: &DrillPlan) -> Result<(), Failure> {
-    let confirmed = args.confirm.as_ref().map(ToString::to_string);
-    if !plan.scenario.simulates_fault() || confirmed.as_ref() == Some(&plan.region) {
+    if args.confirms(&plan.region) {
         return Ok(());
     }
     let region = &plan.region;
@@ -413,7 +421,8 @@ impl Drill<'_> {
             (None, BTreeMap::<String, bool>::new(), 0);
         loop {
             if let Some(status) = self.status().await {
-                let failures = failures(&status, &self.started.plan);
+                let failures =
+                    failures(&status, &self.started.plan, &self.addresses.absent_learners);
                 if status.leader.is_some() && status.leader != leader {
                     let name = status.leader.clone().unwrap_or_default();
                     self.timeline
@@ -456,6 +465,17 @@ impl Drill<'_> {
                           the URL of every region";
             checks.skip("a shared host name fails over", reason);
         }
+        if !self.addresses.absent_learners.is_empty() {
+            let names = self.addresses.absent_learners.join(", ");
+            let mut reason = "down since before the drill".to_owned();
+            for url in &self.addresses.absent_urls {
+                reason += &format!("; {url} was not measured");
+            }
+            checks.skip(
+                format!("pushes and pulls in the learner(s) {names}"),
+                reason,
+            );
+        }
         let digests: Vec<String> = self.with_measurements(|all| {
             let acknowledged = all.iter().flat_map(|it| &it.acknowledged);
             acknowledged.cloned().collect()
@@ -492,6 +512,7 @@ impl Drill<'_> {
             not_tested: checks.not_tested,
             context: self.evidence.context(),
             unfinished: None,
+            predates_region: false,
             client_version: Some(env!("CARGO_PKG_VERSION").to_owned()),
             unmeasured_regions: self.addresses.unmeasured_regions.clone(),
         }

@@ -81,12 +81,35 @@ fn escape_markdown(text: &str) -> String {
     escaped
 }
 
+/// Like [`escape_markdown`], but keeps the code spans of Roadstead's own sentences. It does so only if
+/// every backtick delimits a span of plain characters, which can neither contain nor start other markup.
+fn escape_markdown_sentence(text: &str) -> String {
+    let parts = Vec::from_iter(text.split('`'));
+    let is_plain =
+        |character: char| character.is_ascii_alphanumeric() || " -=:._*[]".contains(character);
+    let mut spans = parts.iter().skip(1).step_by(2);
+    let has_plain_spans = parts.len() % 2 == 1
+        && !text.contains("``")
+        && spans.all(|span| span.chars().all(is_plain));
+    if !has_plain_spans {
+        return escape_markdown(text);
+    }
+    let escaped = parts
+        .iter()
+        .enumerate()
+        .map(|(index, part)| match index % 2 {
+            0 => escape_markdown(part),
+            _ => format!("`{part}`"),
+        });
+    escaped.collect()
+}
+
 fn markdown_checks(checks: Vec<CheckRow>) -> Vec<String> {
     let item = |(result, description, detail): CheckRow| {
-        let item = format!("- **{result}**: {}", escape_markdown(description));
+        let item = format!("- **{result}**: {}", escape_markdown_sentence(description));
         match detail {
             "" => item,
-            detail => format!("{item} ({})", escape_markdown(detail)),
+            detail => format!("{item} ({})", escape_markdown_sentence(detail)),
         }
     };
     checks.into_iter().map(item).collect()
@@ -105,7 +128,7 @@ fn markdown_regions(report: &DrillReport) -> Vec<String> {
         line(&HEADER.map(|_| "---".to_owned())),
     ];
     lines.extend(rows(report).iter().map(|row| line(row)));
-    lines.extend(unmeasured(report).map(|note| format!("\n{}", escape_markdown(&note))));
+    lines.extend(unmeasured(report).map(|note| format!("\n{}", escape_markdown_sentence(&note))));
     lines
 }
 
@@ -126,7 +149,7 @@ fn markdown(report: &DrillReport) -> String {
         "## Drill {}: {}\n\n**{}**\n",
         escape_markdown(&report.id),
         escape_markdown(&title(report)),
-        escape_markdown(outcome(report).trim_end())
+        escape_markdown_sentence(outcome(report).trim_end())
     );
     let facts = origin(report).into_iter();
     let facts = facts.map(|(name, value)| format!("- {name}: {}", escape_markdown(value)));
@@ -398,5 +421,19 @@ mod tests {
             }
             assert!(render(&report, ReportFormat::Junit).contains("failures=\"1\""));
         }
+    }
+
+    #[test]
+    fn markdown_keeps_only_plain_code_spans() {
+        for (text, expected) in [
+            ("pass `--force` to *", r"pass `--force` to \*"),
+            ("`a` and `<b>`", r"\`a\` and \`\<b\>\`"),
+            ("`a``b`", r"\`a\`\`b\`"),
+            ("`a` `", r"\`a\` \`"),
+        ] {
+            assert_eq!(escape_markdown_sentence(text), expected);
+        }
+        let markdown = render(&with_images("`a`"), ReportFormat::Markdown);
+        assert!(markdown.contains(r"\`a\`"), "{markdown}");
     }
 }

@@ -5,8 +5,9 @@ use std::collections::BTreeMap;
 use crate::api::types::{DrillPlan, Scenario, State, Status};
 
 /// Describes the unreachable regions, stalled disks and broken links in `status`. The value is true
-/// for a failure that the drill does not explain.
-pub fn failures(status: &Status, plan: &DrillPlan) -> BTreeMap<String, bool> {
+/// for a failure that the drill does not explain. Omits the `absent` regions, which were down before the
+/// drill.
+pub fn failures(status: &Status, plan: &DrillPlan, absent: &[String]) -> BTreeMap<String, bool> {
     let (mut failures, scenario) = (BTreeMap::new(), plan.scenario);
     let is_target = |name: &String| *name == plan.region || Some(name) == plan.peer_region.as_ref();
     let is_disturbed = |name: &String| {
@@ -14,6 +15,9 @@ pub fn failures(status: &Status, plan: &DrillPlan) -> BTreeMap<String, bool> {
     };
     for region in &status.regions {
         let name = &region.name;
+        if absent.contains(name) {
+            continue;
+        }
         // One end of a broken link reports the other as unreachable until it has found a relay.
         if region.state == State::Unreachable
             && !(scenario == Scenario::BrokenLink && is_target(name))
@@ -30,6 +34,9 @@ pub fn failures(status: &Status, plan: &DrillPlan) -> BTreeMap<String, bool> {
     }
     for link in &status.broken_links {
         let (from, to, relays) = (&link.from, &link.to, link.relays.join(", "));
+        if absent.contains(from) || absent.contains(to) {
+            continue;
+        }
         let is_simulated = match scenario.affects_link() {
             true => is_target(from) && is_target(to),
             false => is_disturbed(from) || is_disturbed(to),

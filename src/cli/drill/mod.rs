@@ -18,6 +18,7 @@ mod probe;
 mod real_image_results;
 mod real_images;
 mod report;
+mod rotation;
 mod run;
 mod schedule;
 mod servers;

@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use crate::api::endpoints::PlanDrill;
 use crate::api::types::{DrillPlan, DrillQuery, DrillRequest, DrillScheduleRequest, Scenario};
-use crate::cli::drill::schedule;
 use crate::cli::output;
 use crate::client::{Client, Failure};
 use crate::model::topology::RegionName;
@@ -18,10 +17,10 @@ pub struct ScenarioArgs {
     scenario: Scenario,
     /// Target this region [default: the leader's region]
     #[arg(long)]
-    region: Option<RegionName>,
+    pub region: Option<RegionName>,
     /// Target the data regions in turn, starting with the one whose last completed drill is oldest
     #[arg(long, conflicts_with_all = ["region", "peer_region"])]
-    rotate: bool,
+    pub rotate: bool,
     /// Run as a scheduled drill that a timer starts this often, for example 7d: require a healthy cluster without a
     /// rollout, skip `--confirm`, and have the cluster report overdue drills
     #[arg(long = "every", requires = "rotate", conflicts_with_all = ["region", "peer_region"], value_parser = parse_interval, value_name = "TIME")]
@@ -51,18 +50,6 @@ fn parse_interval(text: &str) -> Result<u64, String> {
 }
 
 impl ScenarioArgs {
-    /// With `--rotate`, selects the target region and returns it.
-    pub async fn resolve_rotation(
-        &mut self,
-        client: &Client,
-    ) -> Result<Option<RegionName>, Failure> {
-        if !self.rotate {
-            return Ok(None);
-        }
-        self.region = Some(schedule::next_region(client).await?);
-        Ok(self.region.clone())
-    }
-
     pub fn request(&self) -> DrillRequest {
         DrillRequest {
             scenario: self.scenario,

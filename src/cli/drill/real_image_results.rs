@@ -6,7 +6,7 @@
 
 use crate::api::types::{DrillImage, DrillImages, ImageChecks, ImageFailure};
 use crate::cli::drill::guarantees::{Checks, TOO_SHORT_HINT};
-use crate::model::drill_checks::{Kind, Subject};
+use crate::model::drill_checks::{Kind, SCRUB_HINT, Subject};
 
 /// Describes the check of a drill that reads no real image.
 pub const REAL_IMAGES_CHECK: &str = "real images can be pulled during the fault";
@@ -20,8 +20,24 @@ pub enum Read {
     Unfinished,
     Served,
     Failed(String),
+    /// The registry responded with 403 or 404: a policy denies the image, or the registry does not have it.
+    Declined(String),
     /// The address rejected the drill's login or its request rate, which says nothing about the image.
     Rejected,
+}
+
+impl Read {
+    /// Returns the error, if the address did not serve the image.
+    fn error(&self) -> Option<&str> {
+        match self {
+            Read::Failed(error) | Read::Declined(error) => Some(error),
+            Read::Served | Read::Unfinished | Read::Rejected => None,
+        }
+    }
+
+    fn is_unreadable(&self) -> bool {
+        matches!(self, Read::Failed(_))
+    }
 }
 
 /// The results at one address, in the order of the selected images.
@@ -42,6 +58,7 @@ pub fn judge(checks: &mut Checks, selection: &DrillImages, reads: &[AddressReads
         lacking_platforms: 0,
         failed: 0,
         already_broken: 0,
+        unreadable: count_unreadable(selection, reads),
         not_tested: 0,
         failures: Vec::new(),
         omitted_failures: 0,
@@ -81,12 +98,27 @@ pub fn judge(checks: &mut Checks, selection: &DrillImages, reads: &[AddressReads
         checks.skip(REAL_IMAGES_CHECK, reason);
     }
     if images.already_broken > 0 {
-        checks.skip(
-            format!("{} of the {}", images.already_broken, images.source.noun()),
-            "their pulls failed before the fault; repair them, and repeat the drill",
-        );
+        let mut reason =
+            "their pulls failed before the fault; repair them, and repeat the drill".to_owned();
+        if images.unreadable > Some(0) {
+            reason += &format!("; {SCRUB_HINT}");
+        }
+        let description = format!("{} of the {}", images.already_broken, images.source.noun());
+        checks.skip(description, reason);
     }
     images
+}
+
+/// Counts the images that were unreadable before the fault. Returns 0 only if each image has a result.
+fn count_unreadable(selection: &DrillImages, reads: &[AddressReads]) -> Option<u64> {
+    let mut count = 0;
+    let mut is_complete = true;
+    for index in 0..selection.images.len() {
+        let results = || reads.iter().map(|address| &address.before[index]);
+        count += u64::from(results().any(Read::is_unreadable));
+        is_complete &= results().any(|read| !matches!(read, Read::Unfinished | Read::Rejected));
+    }
+    (count > 0 || is_complete).then_some(count)
 }
 
 /// Returns the addresses that did not serve an image, either before or during the fault.
@@ -102,12 +134,10 @@ fn failure(
         } else {
             &address.during
         };
-        match &results[index] {
-            Read::Failed(error) => Some((address.subject.name().to_owned(), error)),
-            Read::Served | Read::Unfinished | Read::Rejected => None,
-        }
+        let read = &results[index];
+        Some((address.subject.name(), read.error()?, read.is_unreadable()))
     }));
-    let (_, error) = errors.first()?;
+    let (_, error, _) = errors.first()?;
     let separator = if image.reference.contains(':') {
         '@'
     } else {
@@ -117,14 +147,15 @@ fn failure(
         image: format!("{}{separator}{}", image.repository, image.reference),
         digest: image.digest.clone(),
         error: error.chars().take(MAX_ERROR_CHARS).collect(),
-        addresses: Vec::from_iter(errors.iter().map(|(name, _)| name.clone())),
+        addresses: Vec::from_iter(errors.iter().map(|(name, ..)| (*name).to_owned())),
         is_already_broken: is_before,
+        is_unreadable: errors.iter().any(|(.., is_unreadable)| *is_unreadable),
     })
 }
 
 fn judge_address(checks: &mut Checks, address: &AddressReads) {
     let id = Kind::Images.of(&address.subject);
-    let is_failed = |read: &&Read| matches!(read, Read::Failed(_));
+    let is_failed = |read: &&Read| read.error().is_some();
     let failed = address.during.iter().filter(is_failed).count();
     let broken = address.before.iter().filter(is_failed).count();
     let served = address.during.iter().filter(|read| **read == Read::Served);
@@ -133,7 +164,10 @@ fn judge_address(checks: &mut Checks, address: &AddressReads) {
     let reads = address.before.iter().chain(&address.during);
     let rejected = reads.filter(|read| **read == Read::Rejected).count();
     if failed > 0 {
-        let reason = format!("{failed} image(s) pulled before the fault, but not during it");
+        let mut reason = format!("{failed} image(s) pulled before the fault, but not during it");
+        if address.during.iter().any(Read::is_unreadable) {
+            reason += &format!("; {SCRUB_HINT}");
+        }
         checks.record(id, Err(reason));
     } else if rejected > 0 {
         let reason = format!(
@@ -156,7 +190,7 @@ mod tests {
 
     /// Judges one history for each address, with a character for each image: served throughout (`+`),
     /// failed during the fault (`-`) or before it (`x`), rejected during (`!`) or before it (`#`), and
-    /// unfinished during (`?`) or before it (`.`). The fifth image lacks a platform.
+    /// unfinished during (`?`) or before it (`.`), and declined before it (`d`). The fifth image lacks a platform.
     fn judged(histories: &[&str]) -> (ImageChecks, Checks) {
         let image = |number: usize| DrillImage {
             repository: "team/app".to_owned(),
@@ -178,6 +212,7 @@ mod tests {
                 '+' => (Read::Served, Read::Served),
                 '-' => (Read::Served, failed()),
                 'x' => (failed(), Read::Unfinished),
+                'd' => (Read::Declined("403".to_owned()), Read::Unfinished),
                 '!' => (Read::Served, Read::Rejected),
                 '#' => (Read::Rejected, Read::Unfinished),
                 '?' => (Read::Served, Read::Unfinished),
@@ -257,5 +292,24 @@ mod tests {
         let (images, _) = judged(&[&"-".repeat(100)]);
         assert_eq!(images.failures.len() as u64 + images.omitted_failures, 100);
         assert!(serde_json::to_vec(&images).unwrap().len() < MAX_FAILURES_BYTES + 1000);
+    }
+
+    #[test]
+    fn only_an_image_that_the_registry_should_serve_is_unreadable() {
+        for (history, broken, unreadable) in [
+            ("+x.", 1, Some(1)),
+            ("+d", 1, Some(0)),
+            ("+?", 0, Some(0)),
+            ("+.", 0, None),
+            ("+#", 0, None),
+        ] {
+            let (images, checks) = judged(&[history]);
+            let counts = (images.already_broken, images.unreadable);
+            assert_eq!(counts, (broken, unreadable), "{history}");
+            let mut untested = checks.not_tested.iter();
+            let has_remedy = untested.any(|check| check.detail.contains(SCRUB_HINT));
+            assert_eq!(has_remedy, unreadable == Some(1), "{history}");
+        }
+        assert!(judged(&["-"]).1.problems[0].contains(SCRUB_HINT));
     }
 }

@@ -213,10 +213,14 @@ impl Reader {
             StatusCode::UNAUTHORIZED | StatusCode::TOO_MANY_REQUESTS => Err(Read::Rejected),
             status => {
                 let body: serde_json::Value = response.json().await.unwrap_or_default();
-                Err(Read::Failed(match body["errors"][0]["message"].as_str() {
+                let error = match body["errors"][0]["message"].as_str() {
                     Some(message) => format!("{}: {message}", status.as_u16()),
                     None => status.to_string(),
-                }))
+                };
+                Err(match status {
+                    StatusCode::FORBIDDEN | StatusCode::NOT_FOUND => Read::Declined(error),
+                    _ => Read::Failed(error),
+                })
             }
         }
     }
@@ -285,8 +289,12 @@ mod tests {
         for (statuses, expected) in [
             ([401, 429], Read::Rejected),
             ([429, 200], Read::Served),
-            ([429, 403], Read::Failed("403 Forbidden".to_owned())),
-            ([404, 429], Read::Failed("404 Not Found".to_owned())),
+            ([429, 403], Read::Declined("403 Forbidden".to_owned())),
+            ([404, 429], Read::Declined("404 Not Found".to_owned())),
+            (
+                [503, 503],
+                Read::Failed("503 Service Unavailable".to_owned()),
+            ),
         ] {
             let read = read_at(&listener, Duration::ZERO);
             let (result, ()) = tokio::join!(read, respond(&listener, &statuses));

@@ -1,12 +1,15 @@
 //! The steps of `roadstead drill run` around the drill itself: the schedule, the choice of the region,
-//! and the record of a drill that is refused or aborted.
+//! and the record of a drill that is refused or aborted. A mistake in the command line is no drill, and
+//! leaves no record.
 
-use crate::api::endpoints::SetDrillSchedule;
+use crate::api::endpoints::{GetMaintenance, SetDrillSchedule};
 use crate::api::types::DrillScheduleRequest;
 use crate::cli::connection::Connection;
 use crate::cli::drill::evidence::{Evidence, REQUEST_TIMEOUT, stop_signal};
 use crate::cli::drill::execute::{self, RunArgs};
 use crate::cli::drill::export::ReportFormat;
+use crate::cli::drill::plan::{check_preflight, plan};
+use crate::cli::drill::rotation;
 use crate::cli::output::Format;
 use crate::client::{Client, Failure};
 
@@ -30,6 +33,8 @@ pub async fn run(
     format: Format,
 ) -> Result<(), Failure> {
     let mut args = command.drill;
+    let validated = args.scope.request().validate();
+    validated.map_err(|(message, next_step)| Failure::refused(message, next_step))?;
     let client = connection.clone().open()?.quiet();
     let evidence = Evidence::new(
         &client,
@@ -45,10 +50,22 @@ pub async fn run(
         if let Some(interval_seconds) = args.scope.interval_seconds {
             record_schedule(&client, interval_seconds, format).await;
         }
-        if let Some(region) = args.scope.resolve_rotation(&client).await? {
+        // If this request fails, the preconditions report the cause.
+        let is_busy = matches!(client.send(GetMaintenance {}).await, Ok(Some(_)));
+        let rotated = rotation::resolve(&mut args.scope, &client, !is_busy).await;
+        if let Some(region) = &args.scope.region {
             evidence.targets(region.as_str());
-            if args.scope.interval_seconds.is_some() {
-                args.confirm = Some(region);
+        }
+        let skipped = rotated?;
+        if is_busy {
+            // The checks of the addresses would only wait for the region that is out of service.
+            let planned = plan(&client, &args.scope.request(), args.scope.force).await?;
+            evidence.planned(&planned);
+            check_preflight(&planned)?;
+        }
+        if args.confirms(&evidence.region()) {
+            for planned in &skipped {
+                evidence.record_skipped(planned).await;
             }
         }
         Box::pin(execute::run(&args, connection, progress_format, &evidence)).await
@@ -66,7 +83,10 @@ pub async fn run(
         result = drill => result,
         failure = stopped => Err(failure),
     };
-    if let Err(failure) = &result {
+    let region = evidence.region();
+    if let Err(failure) = &result
+        && (region.is_empty() || args.confirms(&region))
+    {
         evidence.record_failure(failure).await;
     }
     result

@@ -1,54 +1,44 @@
-//! Unattended drills: the choice of the next region, and the stricter preconditions.
+//! Unattended drills: the order of the regions, and the stricter preconditions.
 
 use std::collections::BTreeSet;
 
-use crate::api::endpoints::{GetStatus, ListDrills};
-use crate::api::types::{DrillCheck, DrillReport, Region, ScenariosQuery, Status};
-use crate::client::{Client, Failure};
+use crate::api::types::{DrillCheck, DrillReport, Region, Status, Unfinished};
 use crate::model::rollout::{Phase, Rollout};
-use crate::model::topology::RegionName;
-
-/// Returns the data region whose turn it is.
-pub async fn next_region(client: &Client) -> Result<RegionName, Failure> {
-    let regions = client.send(GetStatus {}).await?.status.regions;
-    let query = ScenariosQuery::ALL;
-    let reports = client.send(ListDrills { query }).await?.reports;
-    let next = next_in_turn(&regions, &reports).and_then(|name| name.parse().ok());
-    next.ok_or_else(|| {
-        let next_step = "check the regions with `roadstead status`";
-        Failure::refused("the cluster has no data region to drill", next_step)
-    })
-}
 
 /// Replays `reports`, which has the newest first, on a queue of the data regions in the order of their
 /// names. Uses only their order, because their times come from the clients' clocks.
 ///
-/// A completed drill moves its region to the back. So does a refusal or an abort in the region's turn,
-/// except for the first one since its last completed drill: a brief problem of the cluster must not
-/// make the region wait for a whole round. A refusal out of turn, such as a mistyped command, has no effect.
-fn next_in_turn<'a>(regions: &'a [Region], reports: &[DrillReport]) -> Option<&'a str> {
+/// A completed drill moves its region to the back. So does an abort, except for the first one since the
+/// region's last completed drill. A refusal has no effect, so the next run tries that region first again.
+pub fn queue<'a>(regions: &'a [Region], reports: &[DrillReport]) -> Vec<&'a str> {
     let candidates = regions
         .iter()
         .filter(|region| region.role.serves_registry());
     let mut queue = Vec::from_iter(candidates.map(|region| region.name.as_str()));
     queue.sort_unstable();
     let mut missed = BTreeSet::new();
-    for report in reports.iter().rev() {
+    for report in reports
+        .iter()
+        .rev()
+        .filter(|report| !report.predates_region)
+    {
         let region = report.region.as_str();
         let Some(position) = queue.iter().position(|name| *name == region) else {
             continue;
         };
-        let ends_turn = if report.unfinished.is_none() {
-            missed.remove(region);
-            true
-        } else {
-            position == 0 && !missed.insert(region)
+        let ends_turn = match report.unfinished {
+            None => {
+                missed.remove(region);
+                true
+            }
+            Some(Unfinished::Aborted) => !missed.insert(region),
+            Some(Unfinished::Refused) => false,
         };
         if ends_turn {
             queue[position..].rotate_left(1);
         }
     }
-    queue.first().copied()
+    queue
 }
 
 /// Returns the checks that replace an operator's judgment. The cluster itself refuses every drill
@@ -100,6 +90,10 @@ mod tests {
         }
     }
 
+    fn next_in_turn<'a>(regions: &'a [Region], reports: &[DrillReport]) -> Option<&'a str> {
+        queue(regions, reports).first().copied()
+    }
+
     fn report(region: &str, unfinished: Option<&str>) -> DrillReport {
         let report = json!({
             "id": "d-1", "scenario": "region-down", "region": region, "began_ms": 0, "seconds": 1,
@@ -124,18 +118,31 @@ mod tests {
     }
 
     #[test]
-    fn a_region_that_never_completes_a_drill_holds_up_no_other() {
+    fn a_region_whose_drills_are_always_aborted_holds_up_no_other() {
         let regions = three_regions().regions;
-        for unfinished in ["refused", "aborted"] {
-            let mut reports = Vec::new();
-            for expected in ["r1", "r2", "r2", "r3", "r1", "r2", "r3", "r1", "r2"] {
-                assert_eq!(next_in_turn(&regions, &reports), Some(expected));
-                reports.insert(
-                    0,
-                    report(expected, (expected == "r2").then_some(unfinished)),
-                );
-            }
+        let mut reports = Vec::new();
+        for expected in ["r1", "r2", "r2", "r3", "r1", "r2", "r3", "r1", "r2"] {
+            assert_eq!(next_in_turn(&regions, &reports), Some(expected));
+            reports.insert(0, report(expected, (expected == "r2").then_some("aborted")));
         }
+    }
+
+    #[test]
+    fn a_refused_region_stays_first() {
+        let regions = three_regions().regions;
+        let mut reports = vec![report("r1", Some("refused")); 3];
+        reports.insert(0, report("r2", None));
+        assert_eq!(queue(&regions, &reports), ["r1", "r3", "r2"]);
+    }
+
+    #[test]
+    fn the_drill_of_a_removed_region_does_not_count_for_its_successor() {
+        let regions = three_regions().regions;
+        let former = DrillReport {
+            predates_region: true,
+            ..report("r1", None)
+        };
+        assert_eq!(next_in_turn(&regions, &[former]), Some("r1"));
     }
 
     #[test]

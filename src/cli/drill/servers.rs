@@ -47,6 +47,10 @@ pub struct Addresses {
     pub regional: Vec<Server>,
     /// The regions with a registry whose own URL is not among the addresses.
     pub unmeasured_regions: Vec<String>,
+    /// The learners that are down. The drill does not measure them.
+    pub absent_learners: Vec<String>,
+    /// The addresses that lead to those learners, or probably do.
+    pub absent_urls: Vec<String>,
     /// Describes each address that is not expected to respond.
     pub notes: Vec<String>,
     /// Describes each address that should respond, but does not.
@@ -81,8 +85,17 @@ impl Addresses {
         let region = |name: &str| regions().find(|it| it.name == name);
         let node_count = |name: &str| region(name).map_or(0, |it| it.nodes.len());
         let (shared_names, mut regional) = split(servers.clone(), &list.registry_urls, node_count);
+        let absent = regions().filter(|region| region.is_absent_learner());
+        let absent_learners = Vec::from_iter(absent.map(|region| region.name.clone()));
+        let isolated = regional.extract_if(.., |server| absent_learners.contains(&server.region));
+        let mut absent_urls = Vec::from_iter(isolated.map(|server| server.url));
+        let max_absent_urls: usize = absent_learners.iter().map(|name| node_count(name)).sum();
         let is_measured = |name: &str| regional.iter().any(|it| it.region == name);
-        let unmeasured = regions().filter(|it| it.role.serves_registry() && !is_measured(&it.name));
+        let unmeasured = regions().filter(|region| {
+            region.role.serves_registry()
+                && !region.is_absent_learner()
+                && !is_measured(&region.name)
+        });
         let unmeasured_regions = unmeasured.map(|it| it.name.clone()).collect();
         if regional.is_empty() {
             regional = servers;
@@ -95,21 +108,35 @@ impl Addresses {
                 Some(witness) if !is_served => notes.push(format!(
                     "{url} is not measured, because {witness} is a witness"
                 )),
+                // A node that is down publishes no URL, so each one accounts for one unknown address.
+                None if !is_served && absent_urls.len() < max_absent_urls => {
+                    absent_urls.push((*url).to_owned());
+                }
                 _ => failures.push(format!("{url}: {error}")),
             }
         }
+        notes.extend(absent_urls.iter().map(|url| {
+            let names = absent_learners.join(", ");
+            format!("{url} is not measured, and is taken for an address of the absent learner(s) {names}")
+        }));
         Addresses {
             shared_names,
             regional,
             unmeasured_regions,
+            absent_learners,
+            absent_urls,
             notes,
             failures,
         }
     }
 
     pub fn check(&self) -> DrillCheck {
+        let mut description = "every registry in `--server` responds".to_owned();
+        if !self.absent_urls.is_empty() {
+            description += ", except for absent learners";
+        }
         DrillCheck {
-            what: "every registry in `--server` responds".to_owned(),
+            what: description,
             ok: self.failures.is_empty(),
             detail: [&self.failures[..], &self.notes].concat().join("; "),
         }

@@ -19,6 +19,7 @@ impl StatusInputs {
         self.check_declared(&mut all);
         let urls = self.published_urls();
         all.extend(self.drills.failures(&Subjects { regions, urls }));
+        all.extend(self.drills.unreadable_images());
         all.extend(self.drills.overdue());
         self.check_network(regions, &mut all);
         self.check_addresses(&mut all);

@@ -144,7 +144,8 @@ pub(super) async fn observe(
         awaited: view.awaited_nodes()?,
         survivors: view.awaited_survivors()?,
         waiting_nodes,
-        drills: DrillHistory::read(&view.drills()?).with_overdue(view.overdue_drills(now_ms)?),
+        drills: DrillHistory::read(view.drills_with_newer_regions()?)
+            .with_overdue(view.overdue_drills(now_ms)?),
         expiries: scan
             .map(|it| it.shared_expiries.clone())
             .unwrap_or_default(),

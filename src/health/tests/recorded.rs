@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
+use crate::health::drills::DrillHistory;
 use crate::health::inputs::StatusInputs;
 use crate::health::round_trips::RoundTrips;
 use crate::health::tests::fixtures::*;
@@ -152,6 +153,13 @@ const FAULTS: &[(&str, Fault)] = &[
     ("a scheduled drill is overdue", |inputs| {
         let drills = std::mem::take(&mut inputs.drills);
         inputs.drills = drills.with_overdue(["r3".to_owned()].into());
+    }),
+    ("a drill found an unreadable image", |inputs| {
+        let report = json!({
+            "id": "d-1", "scenario": "region-down", "region": "r2", "began_ms": 0, "passed": true,
+            "problems": [], "images": {"unreadable": 1},
+        });
+        inputs.drills = DrillHistory::read(vec![(report.to_string().into(), Default::default())]);
     }),
     ("the leader is down", |it| stop(it, &[1])),
     ("no quorum", |it| stop(it, &[1, 3])),

@@ -159,6 +159,11 @@ impl Region {
             .map_or(State::Unreachable, |node| node.state.max(self.state))
     }
 
+    /// Returns whether the region is a learner that is down, which harms only itself.
+    pub(crate) fn is_absent_learner(&self) -> bool {
+        self.role == Role::Learner && self.state == State::Unreachable
+    }
+
     /// Returns whether all nodes respond and have caught up.
     pub(crate) fn is_complete(&self) -> bool {
         self.catching_up.is_none()

@@ -382,8 +382,17 @@ codes! {
     DRILL_FAILED = Code::warning("drill_failed").described(
         "A check failed in a drill of a region, and has not passed in a later drill of the same \
          scenario.",
-        "Read the report with `roadstead drill report`, correct the cause, and repeat the drill.",
+        "Read the report with `roadstead drill report`, correct the cause, and repeat the drill. If \
+         layer files are missing, `roadstead scrub run` corrects the replica records and repairs the \
+         files.",
         "operate/failover-drills.md#results-and-reports",
+    );
+    DRILL_IMAGES_UNREADABLE = Code::warning("drill_images_unreadable").described(
+        "A drill could not read some running or recently pulled images even before its fault. An \
+         image that a policy denies, or that the registry does not have, does not count.",
+        "Find the images with `roadstead drill report`. If layer files are missing, `roadstead scrub \
+         run` corrects the replica records and repairs the files. Then repeat a drill.",
+        "operate/failover-drills.md#unreadable-images",
     );
     DRILL_OVERDUE = Code::warning("drill_overdue").described(
         "Drills run on a schedule, but a region has not completed one in its turn or in the run \

@@ -77,6 +77,9 @@ tables! {
     /// The interval of scheduled drills, and since when each region waits for one. From version 19.
     pub(crate) DRILL_SCHEDULE = 0x8d -> Proto<pb::DrillScheduleRecord>;
 
+    /// The log index at which a region joined, if drills were stored by then. From version 19.
+    pub(crate) DRILLS_SINCE = 0x8e, drills_since(region: Tail) -> Number<u64>;
+
     // Members
 
     /// A node's region, address, role, boot and progress.

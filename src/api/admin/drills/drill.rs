@@ -65,11 +65,15 @@ async fn list(
 fn drills(api: &Api, query: QueryParams<ScenariosQuery>) -> io::Result<Drills> {
     // An invalid query selects the default reports.
     let includes_partial = query.is_ok_and(|query| query.scenarios == Some(ScenarioSelection::All));
-    let stored = api.metadata.view().drills()?;
+    let stored = api.metadata.view().drills_with_newer_regions()?;
     // Skip reports that do not parse, since a later release may have written them.
     let reports = stored
         .iter()
-        .filter_map(|stored| serde_json::from_slice::<DrillReport>(stored).ok())
+        .filter_map(|(stored, newer_regions)| {
+            let mut report: DrillReport = serde_json::from_slice(stored).ok()?;
+            report.predates_region = newer_regions.contains(&report.region);
+            Some(report)
+        })
         .filter(|report| includes_partial || !report.scenario.is_partial());
     let mut reports = Vec::from_iter(reports);
     for report in &mut reports {

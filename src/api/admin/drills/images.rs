@@ -9,7 +9,7 @@ use rand::seq::SliceRandom;
 
 use crate::api::admin::call::{Api, ApiResult, Route, route};
 use crate::api::endpoints::ListDrillImages;
-use crate::api::types::{DrillImage, DrillImages, ImageSource};
+use crate::api::types::{DrillImage, DrillImages, DrillReport, ImageSource};
 use crate::model::oci::{
     Digest, ImageName, Manifest, Reference, RepositoryName, platform_children,
 };
@@ -45,16 +45,31 @@ fn select(view: &View, now_ms: u64) -> io::Result<DrillImages> {
         is_supported: view.has_safe_defaults()?,
         source,
         total: names.len() as u64,
-        images: sample(names, |name| describe(view, name))?,
+        images: sample(names, &last_unreadable(view)?, |name| describe(view, name))?,
     })
 }
 
-/// Describes a random selection of `names` that is within the limits, ordered by name.
+/// Returns the images that the last drill of real images could not read. A sample without them would
+/// end their warning.
+fn last_unreadable(view: &View) -> io::Result<BTreeSet<String>> {
+    let last = view.drills()?.iter().find_map(|stored| {
+        let report: DrillReport = serde_json::from_slice(stored).ok()?;
+        report.images.filter(|images| images.unreadable.is_some())
+    });
+    let failures = last.into_iter().flat_map(|images| images.failures);
+    let unreadable = failures.filter(|failure| failure.is_unreadable);
+    Ok(unreadable.map(|failure| failure.image).collect())
+}
+
+/// Describes a selection of `names` that is within the limits, ordered by name. It takes the `preferred`
+/// images first, and the others at random.
 fn sample(
     mut names: Vec<ImageName>,
+    preferred: &BTreeSet<String>,
     describe: impl Fn(&ImageName) -> io::Result<DrillImage>,
 ) -> io::Result<Vec<DrillImage>> {
     names.shuffle(&mut rand::rng());
+    names.sort_by_cached_key(|name| !preferred.contains(&name.to_string()));
     let mut images = Vec::new();
     let mut parts = HashSet::new();
     for name in names.iter().take(MAX_IMAGES) {
@@ -174,7 +189,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sample_ends_at_either_limit() {
+    fn the_sample_has_the_preferred_image_and_ends_at_either_limit() {
         let selected = |count: usize, blobs: usize, are_shared: bool| {
             let names = (0..count).map(|number| format!("app:v{number}").parse().unwrap());
             let describe = |name: &ImageName| {
@@ -189,11 +204,15 @@ mod tests {
                     lacks_platforms: false,
                 })
             };
-            sample(names.collect(), describe).unwrap().len()
+            let preferred = BTreeSet::from(["app:v3".to_owned()]);
+            let images = sample(names.collect(), &preferred, describe).unwrap();
+            assert!(images.iter().any(|image| image.reference == "v3"));
+            images.len()
         };
         assert_eq!(selected(7, 10, false), 7);
         assert_eq!(selected(MAX_IMAGES + 1, 1, false), MAX_IMAGES);
         assert_eq!(selected(7, MAX_PARTS / 2, false), 2);
         assert_eq!(selected(7, MAX_PARTS / 2, true), 7);
+        assert_eq!(selected(MAX_IMAGES, MAX_PARTS, false), 1);
     }
 }

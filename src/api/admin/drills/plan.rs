@@ -19,7 +19,7 @@ use crate::api::types::{
     DrillCheck, DrillPlan, DrillQuery, DrillRequest, Region, Scenario, Status,
 };
 use crate::health::{Outage, StatusInputs};
-use crate::model::topology::NodeId;
+use crate::model::topology::{NodeId, Role};
 
 /// The number of images that the details of a check name.
 const MAX_EXAMPLES: usize = 3;
@@ -64,7 +64,29 @@ pub async fn make_plan(
     validated.map_err(|(message, hint)| ApiError::invalid(message, hint))?;
     let peer = request.peer_region.as_ref();
     let peer = peer.map(|name| find_region(&status, name)).transpose()?;
-    let mut checks = cluster_checks(&inputs, &status);
+    let planned = |checks| DrillPlan {
+        scenario: request.scenario,
+        region: region.name.clone(),
+        peer_region: request.peer_region.clone(),
+        bytes_per_second: request.bytes_per_second,
+        seconds: request.seconds,
+        checks,
+    };
+    // The other checks would only report the effects of that outage.
+    if let Some(other) = running(api)? {
+        let command = if other.what == "maintenance" {
+            "maintenance end"
+        } else {
+            "drill abort"
+        };
+        let detail = format!(
+            "region {} is out of service ({}, started by {}); to end that, run `roadstead {command}`",
+            other.region, other.what, other.by
+        );
+        let failed = check("no other region is out of service", false, detail);
+        return Ok(planned(vec![failed]));
+    }
+    let mut checks = cluster_checks(&inputs, &status, &resolved);
     checks.extend(scenario_checks(&inputs, request, region, peer, &status));
     if request.scenario.partitions_region() {
         checks.push(replica_check(api, &inputs, request, &region.name).await?);
@@ -87,26 +109,7 @@ pub async fn make_plan(
     if request.scenario.simulates_fault() {
         checks.extend(node_checks(api, request, region, peer).await?);
     }
-    if let Some(other) = running(api)? {
-        let command = if other.what == "maintenance" {
-            "maintenance end"
-        } else {
-            "drill abort"
-        };
-        let detail = format!(
-            "region {} is out of service ({}, started by {}); to end that, run `roadstead {command}`",
-            other.region, other.what, other.by
-        );
-        checks.push(check("no other region is out of service", false, detail));
-    }
-    Ok(DrillPlan {
-        scenario: request.scenario,
-        region: region.name.clone(),
-        peer_region: request.peer_region.clone(),
-        bytes_per_second: request.bytes_per_second,
-        seconds: request.seconds,
-        checks,
-    })
+    Ok(planned(checks))
 }
 
 fn find_region<'a>(status: &'a Status, name: &str) -> Result<&'a Region, ApiError> {
@@ -126,8 +129,43 @@ fn check(description: &str, ok: bool, detail: impl Into<String>) -> DrillCheck {
     }
 }
 
-/// Checks that the cluster has no failure already.
-fn cluster_checks(inputs: &StatusInputs, status: &Status) -> Vec<DrillCheck> {
+/// Returns the learners that are down and take no part in the drill. The checks of the quorum, the
+/// replicas and the `ack` policies decide whether the cluster can spare them.
+fn absent_learners<'a>(
+    inputs: &'a StatusInputs,
+    status: &'a Status,
+    request: &DrillRequest,
+) -> BTreeSet<&'a str> {
+    let down = status
+        .regions
+        .iter()
+        .filter(|region| region.is_absent_learner());
+    let mut names = BTreeSet::from_iter(down.map(|region| region.name.as_str()));
+    let awaited = inputs
+        .awaited
+        .iter()
+        .filter(|node| node.role == Role::Learner);
+    names.extend(awaited.map(|node| node.region.as_str()));
+    for target in request.region.iter().chain(&request.peer_region) {
+        names.remove(target.as_str());
+    }
+    // The state machine starts no drill during a drain or removal.
+    for node in &inputs.nodes {
+        if node.is_leaving() || node.removing > 0 {
+            names.remove(node.region.as_str());
+        }
+    }
+    names
+}
+
+/// Checks that the cluster has no failure already, except for absent learners.
+fn cluster_checks(
+    inputs: &StatusInputs,
+    status: &Status,
+    request: &DrillRequest,
+) -> Vec<DrillCheck> {
+    let absent = absent_learners(inputs, status, request);
+    let is_needed = |name: &str| !absent.contains(name);
     let problem = |region: &Region| match region.active_node_state() {
         types::State::Up if !region.has_stalled_disk() => None,
         types::State::Up => Some(format!("{} has a stalled disk", region.name)),
@@ -136,19 +174,27 @@ fn cluster_checks(inputs: &StatusInputs, status: &Status) -> Vec<DrillCheck> {
     let awaited = inputs
         .awaited
         .iter()
+        .filter(|node| is_needed(node.region.as_str()))
         .map(|it| format!("{} has not joined again yet", it.region));
     let not_up: Vec<String> = status
         .regions
         .iter()
+        .filter(|region| is_needed(&region.name))
         .filter_map(problem)
         .chain(awaited)
         .collect();
     let broken = status.broken_links.iter();
     let broken: Vec<String> = broken
+        .filter(|link| is_needed(&link.from) && is_needed(&link.to))
         .map(|link| format!("the link from {} to {} is broken", link.from, link.to))
         .collect();
+    let mut description = "every region is up".to_owned();
+    if !absent.is_empty() {
+        let names = Vec::from_iter(absent.iter().copied()).join(", ");
+        description += &format!(", except for the learner(s) {names}");
+    }
     vec![
-        check("every region is up", not_up.is_empty(), not_up.join(", ")),
+        check(&description, not_up.is_empty(), not_up.join(", ")),
         check(
             "the cluster accepts pushes",
             status.writable,
@@ -175,8 +221,13 @@ fn scenario_checks(
         }
         Scenario::BrokenLink => vec![check(
             "a third region can relay the traffic",
-            status.regions.len() > 2,
-            "the cluster has only two regions; add a region or a witness",
+            status
+                .regions
+                .iter()
+                .filter(|region| !region.is_absent_learner())
+                .count()
+                > 2,
+            "the cluster has only two regions that are up; add a region or a witness",
         )],
         Scenario::SlowLink => {
             let ends = [region].into_iter().chain(peer);
@@ -264,11 +315,19 @@ fn consumer_check(inputs: &StatusInputs, region: &str, force: bool) -> DrillChec
                 "{reason}; fix the problems that `roadstead in-use list` shows, or pass `--force`"
             ),
         ),
-        _ if warnings.is_empty() => check(description, true, ""),
-        _ => DrillCheck {
+        Some(_) => DrillCheck {
             ok: true,
             ..check(
-                "warning: Kubernetes clusters may be unable to pull",
+                "the outage of a Kubernetes cluster's pulls is accepted",
+                false,
+                warnings.join("; "),
+            )
+        },
+        None if warnings.is_empty() => check(description, true, ""),
+        None => DrillCheck {
+            ok: true,
+            ..check(
+                "no Kubernetes cluster is known to depend on this region",
                 false,
                 warnings.join("; "),
             )
@@ -397,6 +456,7 @@ async fn node_checks(
 mod tests {
     use super::*;
     use crate::health::tests;
+    use crate::model::consumer::consumer;
     use crate::model::proto::peer::v1::{Health, StorageHealth};
 
     #[test]
@@ -432,5 +492,34 @@ mod tests {
         });
         assert!(!passes(&inputs, false));
         assert!(passes(&inputs, true));
+    }
+
+    #[test]
+    fn an_absent_learner_blocks_only_its_own_drill() {
+        let regions_check = |reachable: &[u64], target: &str| {
+            let inputs = tests::with_learner(reachable);
+            let request =
+                serde_json::json!({"scenario": "region-down", "region": target, "seconds": 1});
+            let request: DrillRequest = serde_json::from_value(request).unwrap();
+            cluster_checks(&inputs, &inputs.evaluate(), &request).remove(0)
+        };
+        let passed = regions_check(&[1, 2, 3], "r3");
+        assert!(passed.ok && passed.what.ends_with("r4"), "{passed:?}");
+        assert!(!regions_check(&[1, 2, 3], "r4").ok);
+        assert!(!regions_check(&[1, 2, 4], "r1").ok, "a voter is down");
+    }
+
+    #[test]
+    fn a_passed_check_of_the_consumers_describes_a_condition_that_holds() {
+        for (paths, force, expected) in [
+            ("r2 r1", false, "every Kubernetes cluster reaches"),
+            ("r2 *", false, "no Kubernetes cluster is known to depend"),
+            ("r2", true, "the outage of a Kubernetes cluster's pulls"),
+        ] {
+            let mut inputs = tests::three_regions(&[1, 2, 3]);
+            inputs.consumers = vec![consumer("prod", paths)];
+            let check = consumer_check(&inputs, "r2", force);
+            assert!(check.ok && check.what.starts_with(expected), "{check:?}");
+        }
     }
 }

@@ -5,6 +5,7 @@
 //! Invariants:
 //! - An attempt evicts no result, and no attempt of another member region.
 //! - Only a result counts as a region's drill for the schedule.
+//! - A region inherits no drill from a removed region of the same name.
 //! - Attempts and the schedule exist from cluster version 19. Without them, storing a result writes
 //!   the same bytes as in earlier versions.
 
@@ -18,6 +19,7 @@ use crate::state::keys;
 use crate::state::machine::context::{Apply, DONE, Decision};
 use crate::state::machine::members::node_info::NodeInfo;
 use crate::state::machine::refusal;
+use crate::state::machine::version::VERSION_WITH_SAFE_DEFAULTS;
 
 /// The number of results to retain.
 pub(crate) const MAX_DRILL_REPORTS: usize = 100;
@@ -56,6 +58,27 @@ impl Apply<'_> {
             attempt: None,
         };
         self.tx.put(keys::drill(self.index), &record);
+        Ok(())
+    }
+
+    /// Detaches the stored drills from `region`, to which a node is being added, unless the region has
+    /// other nodes or awaits this one as a replacement.
+    pub(super) fn restart_drill_history(&mut self, region: &str) -> io::Result<()> {
+        if !self.supports(VERSION_WITH_SAFE_DEFAULTS)?
+            || !self.tx.has_any(keys::DRILLS)?
+            || self.awaited_settings()?.contains_key(region)
+            || self
+                .nodes()?
+                .iter()
+                .any(|node| node.region.as_str() == region)
+        {
+            return Ok(());
+        }
+        self.tx.put(keys::drills_since(region), &self.index);
+        if let Some(mut schedule) = self.tx.get(keys::DRILL_SCHEDULE)? {
+            schedule.waiting_since_ms.remove(region);
+            self.tx.put(keys::DRILL_SCHEDULE, &schedule);
+        }
         Ok(())
     }
 

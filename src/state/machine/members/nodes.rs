@@ -27,7 +27,10 @@ impl Apply<'_> {
             let key = keys::node(NodeId(*id));
             let mut record: pb::NodeRecord = match self.tx.get(&key)? {
                 Some(record) => record,
-                None => self.new_node_record(node)?,
+                None => {
+                    self.restart_drill_history(&node.region)?;
+                    self.new_node_record(node)?
+                }
             };
             record.node = Some(node.clone());
             if record.wanted_role == node.role {

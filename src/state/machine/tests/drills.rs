@@ -143,3 +143,31 @@ fn the_schedule_follows_the_data_regions() {
     schedule(&mut replica, DAY_MS, 4 * DAY_MS);
     assert_eq!(overdue(&replica, 5), ["r1", "r2"]);
 }
+
+#[test]
+fn a_region_that_is_added_again_is_newer_than_its_drills_but_a_replaced_one_is_not() {
+    let members = |third: u64| {
+        [
+            (1, 1, Role::Voter),
+            (2, 2, Role::Voter),
+            (third, 3, Role::Voter),
+        ]
+    };
+    for (version, is_replaced, expected) in [(19, false, 1), (19, true, 0), (18, false, 0)] {
+        let mut replica = Replica::with_version(version);
+        finish(&mut replica, "before");
+        if is_replaced {
+            let awaited = pb::AwaitRegion {
+                region: "r3".to_owned(),
+                settings: None,
+            };
+            assert!(is_done(&replica.propose(1, Body::AwaitRegion(awaited))));
+        }
+        replica.set_members(&[1, 2], &members(4)[..2]);
+        replica.set_members(&[1, 2, 4], &members(4));
+        finish(&mut replica, "after");
+        let drills = replica.view().drills_with_newer_regions().unwrap();
+        let counts = Vec::from_iter(drills.iter().map(|(_, newer)| newer.len()));
+        assert_eq!(counts, [0, expected], "{version} {is_replaced}");
+    }
+}

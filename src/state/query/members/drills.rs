@@ -12,13 +12,28 @@ use crate::state::query::view::View;
 impl View {
     /// Returns the drill reports, newest first. A drill that is still running has none.
     pub fn drills(&self) -> io::Result<Vec<Bytes>> {
+        let reports = self.drills_with_newer_regions()?.into_iter();
+        Ok(reports.map(|(report, _)| report).collect())
+    }
+
+    /// Like [`View::drills`], but adds to each report the regions that have joined since. A report that
+    /// names such a region describes a removed one.
+    pub(crate) fn drills_with_newer_regions(&self) -> io::Result<Vec<(Bytes, BTreeSet<String>)>> {
         let running = self.maintenance()?.map(|(record, _)| record.id);
+        let mut joins = Vec::new();
+        for (key, value) in self.all(keys::DRILLS_SINCE)? {
+            let region = String::from_utf8_lossy(&key[1..]).into_owned();
+            joins.push((region, value.decode()?));
+        }
         let mut reports = Vec::new();
-        for (_, value) in self.all(keys::DRILLS)?.iter().rev() {
+        for (key, value) in self.all(keys::DRILLS)?.iter().rev() {
             let record = value.decode()?;
             let id = record.attempt.map(|attempt| attempt.id);
             if id.is_none() || id != running {
-                reports.push(record.report);
+                let index = u64::from_be_bytes(*keys::valid(key.last_chunk())?);
+                let newer = joins.iter().filter(|(_, joined)| *joined > index);
+                let newer = newer.map(|(region, _)| region.clone());
+                reports.push((record.report, newer.collect()));
             }
         }
         Ok(reports)
