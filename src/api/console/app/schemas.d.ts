@@ -396,6 +396,7 @@ export type DrillImageChecks = {
   selected: number;
   source: DrillImageSource;
   total: number;
+  unreadable?: number | null;
 };
 
 export type DrillImageFailure = {
@@ -404,6 +405,7 @@ export type DrillImageFailure = {
   error: string;
   image: string;
   is_already_broken: boolean;
+  is_unreadable?: boolean;
 };
 
 export type DrillImageSource = "in-use" | "recently-pulled";
@@ -448,6 +450,7 @@ export type DrillReport = {
   passed: boolean;
   peer_region?: string | null;
   preconditions?: Array<DrillCheck>;
+  predates_region?: boolean;
   problems: Array<string>;
   region: string;
   regions: Array<DrillRegion>;
