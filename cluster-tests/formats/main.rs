@@ -254,6 +254,7 @@ fn types() -> BTreeMap<&'static str, RoundTrip> {
         PushActivityResponse VolumeUseRequest VolumeUseResponse UploadUse UploadOwner
         PlanEarlyCollectionRequest PlanEarlyCollectionResponse StartEarlyCollectionRequest
         FirstFill EndFirstFillRequest EndFirstFillResponse
+        ArbiterStatus VerifyArbiterRequest VerifyArbiterResponse
         StartEarlyCollectionResponse
     };
     stored.into_iter().chain(peer_messages).collect()

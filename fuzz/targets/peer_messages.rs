@@ -309,6 +309,8 @@ const MESSAGES: &[fn(&[u8])] = &[
     only_decode::<pb::FirstFill>,
     only_decode::<pb::EndFirstFillRequest>,
     only_decode::<pb::EndFirstFillResponse>,
+    only_decode::<pb::VerifyArbiterRequest>,
+    only_decode::<pb::VerifyArbiterResponse>,
 ];
 
 pub fn run(bytes: &[u8]) {

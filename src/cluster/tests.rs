@@ -39,6 +39,7 @@ impl SingleNode {
             tasks,
             tuning: Default::default(),
             keyring: Default::default(),
+            arbiter: None,
         });
         let metadata = metadata.await.unwrap();
         let bootstrapped = tokio::time::timeout(START_TIMEOUT, metadata.bootstrap()).await;

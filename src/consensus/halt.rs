@@ -15,6 +15,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 
+use crate::consensus::arbiter::member::ARBITER;
 use crate::consensus::node::{LogState, RaftNode};
 use crate::consensus::raft::core_state::is_quorum;
 use crate::consensus::raft::types::{entry_to_pb, vote_to_pb};
@@ -116,6 +117,8 @@ fn has_quorum(node: &RaftNode, peers: &[PeerState], index: u64) -> bool {
         .filter(|peer| peer.applied >= index && peer.report.halt.is_none());
     let mut ids = BTreeSet::from_iter(running.map(|peer| peer.id));
     ids.extend((!node.state.is_halted()).then_some(node.id().0));
+    // One of two voters can continue with their arbiter.
+    ids.insert(ARBITER);
     is_quorum(node.raft_metrics().membership_config.membership(), &ids)
 }
 

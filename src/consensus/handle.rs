@@ -12,6 +12,7 @@ use bytes::Bytes;
 use futures_util::Stream;
 use tokio::sync::{broadcast, watch};
 
+use crate::consensus::arbiter::voter::Arbiter;
 use crate::consensus::error::{Error, WriteError};
 use crate::consensus::findings::Findings;
 use crate::consensus::leader::leadership::Leader;
@@ -70,6 +71,7 @@ pub(super) struct Components {
     pub proposer: Arc<Proposer>,
     pub writes: Arc<WritePath>,
     pub migration: Arc<Migration>,
+    pub arbiter: Arc<Arbiter>,
     pub admission: Arc<Admission>,
     pub compactor: Arc<Compactor>,
     pub raft_server: RaftServer,
@@ -338,6 +340,10 @@ impl Metadata {
     /// Returns the handler of forwarded proposals.
     pub(crate) fn proposer(&self) -> &Proposer {
         &self.inner.proposer
+    }
+
+    pub(crate) fn arbiter(&self) -> &Arbiter {
+        &self.inner.arbiter
     }
 
     /// Returns the handler of join requests.

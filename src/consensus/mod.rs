@@ -18,8 +18,10 @@
 //! | `LeaderPlacement` | Leadership transfers |
 //! | `Proposer` | Appending commands on the leader |
 //! | `WritePath` | Request IDs, forwarding to the leader, and retries |
+//! | `Arbiter` | The third vote of two voters |
 //! | `Admission`, `Reconciler` | Joins; removals and role or address changes |
 
+pub(crate) mod arbiter;
 mod erase;
 mod error;
 pub(crate) mod findings;

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::time::Duration;
 
 use openraft::RaftMetrics;
@@ -16,9 +16,10 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
+use crate::consensus::arbiter::member::ARBITER;
 use crate::consensus::error::Error;
 use crate::consensus::raft::log_store::LogStore;
-use crate::consensus::raft::types::TypeConfig;
+use crate::consensus::raft::types::{StoredMembership, TypeConfig};
 use crate::consensus::snapshot::free_space;
 use crate::consensus::state_machine::handle::StateHandle;
 use crate::consensus::state_machine::machine::StateMachine;
@@ -90,6 +91,8 @@ pub(crate) struct RaftNode {
     pub leader: watch::Sender<KnownLeader>,
     /// Published by `halt.rs`.
     pub log_state: watch::Sender<LogState>,
+    /// Published by `arbiter/access.rs`. `false` if the arbiter is known not to vote for this node.
+    pub arbiter_may_vote: AtomicBool,
 }
 
 impl RaftNode {
@@ -178,6 +181,15 @@ impl RaftNode {
         self.raft.metrics().borrow_watched().clone()
     }
 
+    /// Returns the latest membership. Its voters can include the arbiter.
+    pub fn membership(&self) -> Arc<StoredMembership> {
+        self.raft
+            .metrics()
+            .borrow_watched()
+            .membership_config
+            .clone()
+    }
+
     /// Returns the leader, if this node knows one.
     pub fn leader(&self) -> Option<NodeId> {
         self.leader.borrow().node
@@ -199,7 +211,10 @@ impl RaftNode {
         let latest = metrics.membership_config.nodes();
         let committed = metrics.committed_membership_config.nodes();
         let ids: BTreeSet<u64> = latest.chain(committed).map(|(id, _)| *id).collect();
-        ids.into_iter().map(NodeId).collect()
+        ids.into_iter()
+            .filter(|id| *id != ARBITER)
+            .map(NodeId)
+            .collect()
     }
 
     /// Returns whether `node` is in both the latest and the last committed membership.
@@ -207,7 +222,9 @@ impl RaftNode {
         let metrics = self.raft_metrics();
         let latest = metrics.membership_config.membership();
         let committed = metrics.committed_membership_config.membership();
-        latest.get_node(&node.0).is_some() && committed.get_node(&node.0).is_some()
+        node.0 != ARBITER
+            && latest.get_node(&node.0).is_some()
+            && committed.get_node(&node.0).is_some()
     }
 
     /// Returns whether node `id` has nearly the whole log and can append to it. Always `false` on a
@@ -237,12 +254,16 @@ pub fn progress(metrics: &RaftMetrics<TypeConfig>) -> Vec<(NodeId, u64, Option<D
         let index = matching.as_ref().map_or(0, |matching| matching.index);
         (NodeId(*id), index, since_response(id))
     };
-    replication.iter().map(convert).collect()
+    let nodes = replication.iter().filter(|(id, _)| **id != ARBITER);
+    nodes.map(convert).collect()
 }
 
 /// Returns the ID, region, address and role of each node in the latest membership.
 pub fn member_nodes(metrics: &RaftMetrics<TypeConfig>) -> Vec<(NodeId, Node)> {
-    let nodes = metrics.membership_config.nodes();
+    let nodes = metrics
+        .membership_config
+        .nodes()
+        .filter(|(id, _)| **id != ARBITER);
     let members = nodes.map(|(id, node)| (NodeId(*id), node.clone()));
     members.collect()
 }

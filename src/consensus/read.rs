@@ -15,6 +15,7 @@
 //! immediately on a node that is isolated from a majority, or that cannot apply log entries.
 
 use std::io;
+use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -22,6 +23,7 @@ use futures_util::FutureExt;
 use tokio::sync::{Semaphore, mpsc, oneshot};
 use tokio::time::Instant;
 
+use crate::consensus::arbiter::member::ARBITER;
 use crate::consensus::error::Error;
 use crate::consensus::leader::leadership::Leader;
 use crate::consensus::lease::downtime;
@@ -246,6 +248,9 @@ impl ReadPath {
         let (metrics, peers) = (self.node.raft_metrics(), &self.node.peers);
         let voters = || metrics.membership_config.voter_ids().map(NodeId);
         let can_vote = |id: &NodeId| {
+            if id.0 == ARBITER {
+                return self.node.arbiter_may_vote.load(Ordering::Relaxed);
+            }
             (*id == self.node.id() || peers.may_be_reachable(*id))
                 && !peers.has_stalled_metadata(*id)
         };

@@ -13,6 +13,10 @@ use futures_util::FutureExt;
 use openraft::{Config, SnapshotPolicy};
 use tokio::sync::watch;
 
+use crate::consensus::arbiter::access::Access;
+use crate::consensus::arbiter::acknowledgments::Acknowledgments;
+use crate::consensus::arbiter::enrollment::Enrollment;
+use crate::consensus::arbiter::voter::Arbiter;
 use crate::consensus::erase::{erase_plain_text, reload_keys};
 use crate::consensus::error::{Error, StartError};
 use crate::consensus::findings::Findings;
@@ -30,6 +34,7 @@ use crate::consensus::membership::migration::Migration;
 use crate::consensus::membership::{bootstrap, identity};
 use crate::consensus::node::{LogState, Raft, RaftNode};
 use crate::consensus::raft::append_limit::MAX_APPEND_ENTRIES;
+use crate::consensus::raft::arbiter_link::ArbiterLink;
 use crate::consensus::raft::compaction::Compactor;
 use crate::consensus::raft::network::Network;
 use crate::consensus::raft::server::RaftServer;
@@ -53,6 +58,7 @@ use crate::state::machine::version::COMMAND_VERSION;
 use crate::state::query::view::View;
 use crate::util::clock::Clock;
 use crate::util::clock::milliseconds;
+use crate::util::conditional_store::ConditionalStore;
 use crate::util::disk_io::may_block;
 use crate::util::loops::Loop;
 use crate::util::shared::share;
@@ -83,6 +89,8 @@ pub(crate) struct Parts {
     pub tuning: Arc<Tuning>,
     /// The keys of the cluster's secrets.
     pub keyring: Keyring,
+    /// The store that has, or will have, the arbiter of two voters.
+    pub arbiter: Option<Arc<dyn ConditionalStore>>,
 }
 
 impl Metadata {
@@ -134,6 +142,7 @@ impl Metadata {
             tasks,
             tuning,
             keyring,
+            arbiter: arbiter_store,
         } = parts;
         let timing = (tuning.election_timeout).map_or(timing, Timing::for_election_timeout);
         let raft_config =
@@ -144,11 +153,16 @@ impl Metadata {
         let state = machine.handle();
         check_version(&View::new(state.current()))?;
         let snapshot_sender = Arc::new(SnapshotSender::new(snapshot_rate, metrics.clone()));
+        let arbiter_link = ArbiterLink {
+            acknowledgments: Arc::new(Acknowledgments::new(clock, log.watch_synced())),
+            arbiter: Arc::default(),
+        };
         let network = Network::new(
             peers.clone(),
             snapshot_sender.clone(),
             log.clone(),
             state.clone(),
+            arbiter_link.clone(),
         );
         let offers = network.offers();
         let id = identity.node().0;
@@ -191,6 +205,7 @@ impl Metadata {
             tuning,
             keyring,
             erased_up_to: Default::default(),
+            arbiter_may_vote: true.into(),
             metrics,
             stop: tasks.stop_token().child_token(),
             tasks,
@@ -207,6 +222,26 @@ impl Metadata {
         let migration = Arc::new(migration);
         let compactor = Arc::new(Compactor::new(node.clone(), snapshot_sender.clone()));
         let change_lock = Arc::new(tokio::sync::Mutex::new(()));
+        let access = Arc::new(Access::new(
+            node.clone(),
+            arbiter_store,
+            writes.boot_applied(),
+        ));
+        let acknowledgments = arbiter_link.acknowledgments;
+        let arbiter = Arbiter::new(
+            node.clone(),
+            leader.clone(),
+            access.clone(),
+            acknowledgments,
+        );
+        let arbiter = Arc::new(arbiter);
+        arbiter_link
+            .arbiter
+            .get_or_init(|| Arc::downgrade(&arbiter));
+        let enrollment = Enrollment {
+            arbiter: arbiter.clone(),
+            change_lock: change_lock.clone(),
+        };
         let reconciler = Reconciler {
             node: node.clone(),
             leader: leader.clone(),
@@ -243,6 +278,12 @@ impl Metadata {
         restarting("migration").run(migration.clone(), Migration::run);
         stopping("log-compaction").run(compactor.clone(), Compactor::compact_log);
         restarting("membership").run(reconciler, Reconciler::apply_member_changes);
+        restarting("arbiter-enrollment").run(enrollment, Enrollment::run);
+        if access.is_configured() {
+            restarting("arbiter-read").run(access.clone(), Access::read_regularly);
+            restarting("arbiter-probe").run(access, Access::probe_regularly);
+            restarting("arbiter").run(arbiter.clone(), Arbiter::supervise);
+        }
         restarting("leader-placement").run(
             (placement.clone(), change_lock.clone()),
             |(placement, lock)| placement.place_leadership(lock),
@@ -292,6 +333,7 @@ impl Metadata {
             proposer,
             writes,
             migration,
+            arbiter,
             compactor,
         });
         Ok(Metadata { inner })
@@ -473,6 +515,7 @@ pub(super) mod tests {
             tasks: tasks.clone(),
             tuning: Default::default(),
             keyring: Default::default(),
+            arbiter: None,
         };
         Metadata::open_and_start(parts).await.unwrap()
     }

@@ -11,6 +11,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use tokio::sync::watch;
 
+use crate::consensus::arbiter::member::{enrolled_object, voter_nodes};
 use crate::consensus::error::Error;
 use crate::consensus::handle::Metadata;
 use crate::consensus::node::{LogState, member_nodes, progress};
@@ -38,7 +39,10 @@ pub struct RaftStatus {
     pub applied: u64,
     /// The index of the last entry in the log.
     pub last_log: u64,
+    /// The nodes that vote.
     pub voters: Vec<NodeId>,
+    /// Whether an arbiter has a third vote, beside two voters.
+    pub has_arbiter: bool,
     pub members: Vec<(NodeId, Node)>,
     /// Whether a leader is known and has recently confirmed that it has a quorum.
     pub writable: bool,
@@ -61,7 +65,8 @@ impl Metadata {
             term: metrics.current_term,
             applied: *self.applied().borrow(),
             last_log: metrics.last_log_index.unwrap_or(0),
-            voters: membership.voter_ids().map(NodeId).collect(),
+            voters: voter_nodes(membership.membership()).collect(),
+            has_arbiter: enrolled_object(membership.membership()).is_some(),
             members: member_nodes(&metrics),
             writable: leader.is_some() && has_quorum,
             progress: current.map(progress).unwrap_or_default(),
@@ -208,6 +213,11 @@ impl Metadata {
         self.inner.writes.boot_applied()
     }
 
+    /// Returns what this node knows about the arbiter, or `None` if it has none and wants none.
+    pub fn arbiter_status(&self) -> Option<peer::ArbiterStatus> {
+        self.inner.arbiter.status()
+    }
+
     /// Returns the metadata part of this node's status report to its peers.
     pub fn node_status(&self) -> io::Result<peer::NodeStatusResponse> {
         let (state_hash_index, state_hash) = self.view().state_hash()?;
@@ -224,6 +234,7 @@ impl Metadata {
             unsafe_configuration: unsafe_configuration
                 .map(|it| it.message)
                 .unwrap_or_default(),
+            arbiter: self.arbiter_status(),
             meta_total,
             meta_free,
             applied,

@@ -29,6 +29,7 @@ use crate::node::secrets_key::SecretsKey;
 use crate::registry::Registry;
 use crate::state::View;
 use crate::util::clock::Clock;
+use crate::util::conditional_store::ConditionalStore;
 use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;
 use crate::util::telemetry::Metrics;
@@ -48,6 +49,8 @@ pub struct Parts {
     pub tasks: Tasks,
     /// The source of the node's peer certificate.
     pub certificates: Certificates,
+    /// The store that has, or will have, the arbiter of two voters.
+    pub arbiter: Option<Arc<dyn ConditionalStore>>,
 }
 
 /// The settings of a [`Member`]. A region and role stored in the data directory take precedence.
@@ -118,6 +121,7 @@ impl Member {
             metrics,
             tasks,
             certificates,
+            arbiter,
         } = parts;
         // First, so that a start that is refused writes nothing.
         let opened = Metadata::open_stores(&kv, &snapshots, &tasks).await?;
@@ -180,6 +184,7 @@ impl Member {
             tasks: tasks.clone(),
             tuning,
             keyring,
+            arbiter,
         };
         let metadata = Metadata::start(parts, stores).await?;
         prepared.start_renewal(&metadata, &tasks)?;

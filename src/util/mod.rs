@@ -7,6 +7,7 @@ pub(crate) mod cache;
 pub mod clock;
 #[cfg(test)]
 pub(crate) mod closed_port;
+pub mod conditional_store;
 pub(crate) mod disk_io;
 pub(crate) mod disk_reads;
 pub mod durability;

@@ -72,6 +72,7 @@ async fn node(region: &str, role: Role, seeds: &[String]) -> Node {
         tasks: tasks.clone(),
         tuning: Default::default(),
         keyring: Default::default(),
+        arbiter: None,
     });
     let metadata = metadata.await.unwrap();
     let routes = router(

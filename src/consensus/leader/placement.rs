@@ -22,6 +22,7 @@ use std::time::Duration;
 use openraft::RaftMetrics;
 use tokio::time::Instant;
 
+use crate::consensus::arbiter::member::voter_nodes;
 use crate::consensus::leader::leadership::Leader;
 use crate::consensus::node::{MAX_CATCH_UP_LAG, RaftNode, progress};
 use crate::consensus::raft::types::TypeConfig;
@@ -183,7 +184,7 @@ fn candidates(
 ) -> Vec<Candidate> {
     let (members, followers) = (raft.membership_config.membership(), progress(raft));
     let last_log = raft.last_log_index.unwrap_or(0);
-    let voters = members.voter_ids().filter(|id| *id != raft.id);
+    let voters = voter_nodes(members).filter(|node| node.0 != raft.id);
     let describe = |node: NodeId| {
         let progress = followers.iter().find(|(id, ..)| *id == node);
         let info = nodes.iter().find(|info| info.id == node);
@@ -206,7 +207,7 @@ fn candidates(
             is_preferred: member.is_some_and(|member| Some(&member.region) == preferred),
         }
     };
-    voters.map(NodeId).map(describe).collect()
+    voters.map(describe).collect()
 }
 
 /// Moves leadership away from this node when another voter should lead.

@@ -16,6 +16,7 @@ use openraft::errors::{ClientWriteError, RaftError};
 use prost::Message;
 use tokio::sync::Semaphore;
 
+use crate::consensus::arbiter::member::{enrolled_object, voter_nodes};
 use crate::consensus::leader::leadership::{Leader, not_leader};
 use crate::consensus::leader::placement::LeaderPlacement;
 use crate::consensus::leader::trial::Trials;
@@ -245,7 +246,11 @@ impl Proposer {
     fn is_logged(&self, index: u64, regions: usize) -> bool {
         let metrics = self.node.raft_metrics();
         let membership = &metrics.membership_config;
-        if min_majority_regions(membership.membership()) >= regions {
+        // While the arbiter is being removed, the entry may still have been committed with it.
+        let committed = metrics.committed_membership_config.membership();
+        if enrolled_object(committed).is_none()
+            && min_majority_regions(membership.membership()) >= regions
+        {
             return true;
         }
         // This includes the leader, which can commit an entry that it has not synced itself.
@@ -296,10 +301,10 @@ impl Proposer {
 }
 
 /// Returns a lower bound for the number of regions in a majority of the voters. A region has two
-/// voters during a failover.
+/// voters during a failover, and the arbiter is a voter without a region.
 fn min_majority_regions(members: &Membership) -> usize {
     let voters = members.voter_ids().count();
-    let nodes = members.voter_ids().filter_map(|id| members.get_node(&id));
+    let nodes = voter_nodes(members).filter_map(|node| members.get_node(&node.0));
     let regions: BTreeSet<_> = nodes.map(|node| &node.region).collect();
     (voters / 2 + 1).saturating_sub(voters - regions.len())
 }
@@ -321,6 +326,7 @@ mod tests {
     use std::collections::BTreeMap;
 
     use super::*;
+    use crate::consensus::arbiter::member::{ARBITER, to_member};
     use crate::model::topology::Node;
 
     #[test]
@@ -337,5 +343,16 @@ mod tests {
         assert_eq!(count(&["r1", "r2", "r3"]), 2);
         assert_eq!(count(&["r1", "r2", "r2"]), 1);
         assert_eq!(count(&["r1", "r2", "r2", "r3"]), 2);
+    }
+
+    #[test]
+    fn the_arbiter_is_not_a_region() {
+        let node = |region: &str| Node {
+            region: region.parse().unwrap(),
+            ..Node::default()
+        };
+        let nodes = BTreeMap::from([(ARBITER, to_member(7)), (1, node("r1")), (2, node("r2"))]);
+        let members = Membership::new(vec![nodes.keys().copied().collect()], nodes).unwrap();
+        assert_eq!(min_majority_regions(&members), 1);
     }
 }

@@ -16,6 +16,7 @@ use std::time::Duration;
 use anyhow::{Context, bail};
 use openraft::ChangeMembers;
 
+use crate::consensus::arbiter::member::{voter_nodes, with_removal};
 use crate::consensus::leader::leadership::{Leader, Leadership};
 use crate::consensus::leader::placement::LeaderPlacement;
 use crate::consensus::node::RaftNode;
@@ -124,7 +125,7 @@ impl Reconciler {
             Some(Step::CompleteJointConsensus) => {
                 let voters = members.get_joint_config().last().cloned();
                 let voters = ChangeMembers::ReplaceAllVoters(voters.unwrap_or_default());
-                self.change_members(voters, true).await?;
+                self.change_members(with_removal(voters), true).await?;
                 tracing::info!("completed an interrupted voter change");
                 Ok(())
             }
@@ -186,7 +187,7 @@ impl Reconciler {
         let ids = BTreeSet::from([id.0]);
         let is_voter = members.voter_ids().any(|voter| voter == id.0);
         let change = if is_voter {
-            ChangeMembers::RemoveVoters(ids)
+            with_removal(ChangeMembers::RemoveVoters(ids))
         } else {
             ChangeMembers::RemoveNodes(ids)
         };
@@ -198,7 +199,7 @@ impl Reconciler {
     /// Fails if stalled volumes would leave the voters without a quorum once `leaving` has no vote.
     /// The change could not be committed, and would block every later write.
     fn check_remaining_voters(&self, members: &Membership, leaving: NodeId) -> anyhow::Result<()> {
-        let remaining = members.voter_ids().map(NodeId).filter(|id| *id != leaving);
+        let remaining = voter_nodes(members).filter(|id| *id != leaving);
         let (stalled, working): (Vec<_>, Vec<_>) =
             remaining.partition(|id| self.node.peers.has_stalled_metadata(*id));
         match stalled.first() {
@@ -235,11 +236,11 @@ impl Reconciler {
             (false, true) if !self.node.has_caught_up(id) => {
                 bail!("node {id} must catch up before it can become a voter");
             }
-            (false, true) => vec![node, ChangeMembers::AddVoterIds(ids)],
+            (false, true) => vec![node, with_removal(ChangeMembers::AddVoterIds(ids))],
             (true, false) if id == self.node.id() => return self.step_down().await,
             (true, false) => {
                 self.check_remaining_voters(members, id)?;
-                vec![ChangeMembers::RemoveVoters(ids), node]
+                vec![with_removal(ChangeMembers::RemoveVoters(ids)), node]
             }
             _ => vec![node],
         };

@@ -15,6 +15,7 @@ use std::time::Duration;
 
 use openraft::{ChangeMembers, RaftMetrics};
 
+use crate::consensus::arbiter::member::{voter_nodes, with_removal};
 use crate::consensus::leader::leadership::{Leader, not_leader};
 use crate::consensus::node::{MAX_CATCH_UP_LAG, RaftNode, member_nodes};
 use crate::consensus::raft::types::{TypeConfig, node_from_pb};
@@ -264,7 +265,7 @@ impl Admission {
         }
         let metrics = self.node.raft_metrics();
         let members = member_nodes(&metrics);
-        let voters = metrics.membership_config.voter_ids().count();
+        let voters = voter_nodes(metrics.membership_config.membership()).count();
         check_conflicts(id, &node, &members, voters).map_err(JoinError::Refused)?;
         if !members.iter().any(|(member, _)| *member == id) {
             let region = node.region.clone();
@@ -301,6 +302,7 @@ impl Admission {
         let is_joint = membership.get_joint_config().len() > 1;
         if is_joint || !membership.voter_ids().any(|voter| voter == id.0) {
             let add = ChangeMembers::AddVoterIds(BTreeSet::from([id.0]));
+            let add = with_removal(add);
             let changed = self.node.raft.change_membership(add, true).await;
             changed.map_err(JoinError::failed)?;
             tracing::info!(node = %id, "promoted a node to voter");

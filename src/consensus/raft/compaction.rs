@@ -12,6 +12,7 @@ use openraft::alias::LogIdOf;
 use openraft::async_runtime::Instant as _;
 use tokio::time::Instant;
 
+use crate::consensus::arbiter::member::ARBITER;
 use crate::consensus::membership::known_members;
 use crate::consensus::node::{RaftNode, member_nodes};
 use crate::consensus::raft::types::{TypeConfig, node_to_pb};
@@ -326,7 +327,9 @@ impl Compactor {
 
     fn log_stats(&self, is_short_of_space: bool) -> LogStats {
         let metrics = self.node.raft_metrics();
-        let replication = metrics.replication.unwrap_or_default();
+        let mut replication = metrics.replication.unwrap_or_default();
+        // The arbiter needs no entries.
+        replication.remove(&ARBITER);
         let heartbeats = metrics.heartbeat.unwrap_or_default();
         let is_live = |id: &u64| {
             let at = heartbeats.get(id).and_then(|at| at.as_ref());

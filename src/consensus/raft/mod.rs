@@ -2,6 +2,7 @@
 //! timing.
 
 pub(super) mod append_limit;
+pub(super) mod arbiter_link;
 pub(super) mod committed;
 pub(super) mod compaction;
 pub(super) mod core_state;

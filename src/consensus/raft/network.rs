@@ -14,8 +14,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
-use openraft::network::RPCOption;
 use openraft::network::v2::RaftNetworkV2;
+use openraft::network::{Backoff, RPCOption};
 use openraft::raft::{
     AppendEntriesRequest, SnapshotResponse, StreamAppendError, TransferLeaderRequest, VoteRequest,
     VoteResponse,
@@ -24,7 +24,9 @@ use openraft::{AnyError, OptionalSend, RaftNetworkFactory};
 use prost::Message;
 use tokio::time::Instant;
 
+use crate::consensus::arbiter::member::{ARBITER, object_of};
 use crate::consensus::raft::append_limit::AppendLimit;
+use crate::consensus::raft::arbiter_link::ArbiterLink;
 use crate::consensus::raft::early_commit::Offers;
 use crate::consensus::raft::follower::{DEFAULT_VOTE_WAIT, FollowerState};
 use crate::consensus::raft::log_matching;
@@ -50,6 +52,9 @@ const APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// The slowest link that can still replicate the log.
 const MIN_BYTES_PER_SECOND: usize = 128 << 10;
 
+/// Calls to the arbiter do their own waiting, and a longer backoff would delay a failover.
+const ARBITER_RETRY_DELAY: Duration = Duration::from_millis(10);
+
 /// Creates openraft's connections to other nodes.
 pub struct Network {
     peers: Peers,
@@ -57,16 +62,18 @@ pub struct Network {
     log: LogStore,
     offers: Arc<Offers>,
     state: StateHandle,
+    arbiter: ArbiterLink,
     followers: BTreeMap<NodeId, FollowerState>,
 }
 
 impl Network {
     /// `log` and `state` are this node's own.
-    pub fn new(
+    pub(crate) fn new(
         peers: Peers,
         snapshots: Arc<SnapshotSender>,
         log: LogStore,
         state: StateHandle,
+        arbiter: ArbiterLink,
     ) -> Network {
         Network {
             peers,
@@ -74,6 +81,7 @@ impl Network {
             offers: Arc::new(Offers::new(log.watch_synced())),
             log,
             state,
+            arbiter,
             followers: BTreeMap::new(),
         }
     }
@@ -84,8 +92,11 @@ impl Network {
     }
 
     fn link(&mut self, target: u64, node: &Node, channel: Channel) -> Link {
+        let arbiter_object = object_of(node).filter(|_| target == ARBITER);
         let target = NodeId(target);
-        self.peers.set_address(target, &node.region, &node.peer);
+        if arbiter_object.is_none() {
+            self.peers.set_address(target, &node.region, &node.peer);
+        }
         let follower = self.followers.entry(target).or_default().clone();
         Link {
             peers: self.peers.clone(),
@@ -97,6 +108,8 @@ impl Network {
             channel,
             follower,
             append_limit: AppendLimit::default(),
+            arbiter: self.arbiter.clone(),
+            arbiter_object,
         }
     }
 }
@@ -112,6 +125,9 @@ pub struct Link {
     channel: Channel,
     follower: FollowerState,
     append_limit: AppendLimit,
+    arbiter: ArbiterLink,
+    /// Set if the target is the arbiter, and not a node.
+    arbiter_object: Option<u64>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -192,6 +208,10 @@ impl Link {
         option: &RPCOption,
         is_pre_vote: bool,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
+        if self.arbiter_object.is_some() {
+            let response = self.arbiter.request_vote(request, is_pre_vote).await;
+            return response.map_err(RPCError::Unreachable);
+        }
         let requested_vote = request.vote;
         let transfer_from = request.leadership_transfer_from;
         let request = pb::VoteRequest {
@@ -231,6 +251,12 @@ impl RaftNetworkV2<TypeConfig> for Link {
         mut request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendResponse, RPCError<TypeConfig>> {
+        if let Some(object) = self.arbiter_object {
+            let last = request.entries.last().map(|entry| entry.log_id);
+            let acknowledged = self.arbiter.acknowledge(object, &request.vote, last).await;
+            acknowledged.map_err(RPCError::Unreachable)?;
+            return Ok(Ok(last.or(request.prev_log_id)));
+        }
         // The response names the last entry that was sent, and openraft continues from there.
         let max_entries = self.append_limit.begin_append(request.prev_log_id);
         request.entries.truncate(max_entries);
@@ -301,6 +327,8 @@ impl RaftNetworkV2<TypeConfig> for Link {
         if let Ok(matching) = outcome {
             follower.record_synced(&request.vote, matching);
             follower.record_acknowledged(matching, request.leader_commit);
+            let replies = &self.arbiter.acknowledgments;
+            replies.record_reply(request.vote.leader_id, self.target, sent_at, matching);
             self.append_limit
                 .record_accepted(matching, request.entries.len(), sent_at.elapsed());
         }
@@ -331,6 +359,17 @@ impl RaftNetworkV2<TypeConfig> for Link {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse<TypeConfig>, StreamingError<TypeConfig>> {
+        if let Some(object) = self.arbiter_object {
+            // A snapshot has only committed entries, so none of them needs a sync.
+            drop(snapshot);
+            return tokio::select! {
+                acknowledged = self.arbiter.acknowledge(object, &vote, None) => {
+                    acknowledged.map_err(StreamingError::Unreachable)?;
+                    Ok(SnapshotResponse::new(vote))
+                }
+                closed = cancel => Err(StreamingError::Closed(closed)),
+            };
+        }
         let unreachable = |error: &(dyn std::error::Error + 'static)| {
             StreamingError::Unreachable(Unreachable::new(&AnyError::error(error.to_string())))
         };
@@ -367,6 +406,10 @@ impl RaftNetworkV2<TypeConfig> for Link {
         option: RPCOption,
     ) -> Result<TransferResponse, RPCError<TypeConfig>> {
         use pb::transfer_leader_response::Result as Answer;
+        // openraft announces every transfer to all voters.
+        if self.arbiter_object.is_some() {
+            return Ok(Ok(()));
+        }
         let message = pb::TransferLeaderRequest {
             from: Some(vote_to_pb(request.from_leader())),
             to: *request.to_node_id(),
@@ -395,6 +438,11 @@ impl RaftNetworkV2<TypeConfig> for Link {
                 "empty response to a leadership transfer request",
             )),
         }
+    }
+
+    fn backoff(&self) -> Option<Backoff> {
+        let delays = std::iter::repeat(ARBITER_RETRY_DELAY);
+        self.arbiter_object.map(|_| Backoff::new(delays))
     }
 }
 

@@ -8,6 +8,7 @@ use std::{fmt, io};
 
 use openraft::entry::RaftEntry;
 
+use crate::consensus::arbiter::member::{ARBITER, enrolled_object, to_member};
 use crate::consensus::snapshot::file::SnapshotFile;
 use crate::db::decode::invalid;
 use crate::model::proto::state::v1 as pb;
@@ -29,7 +30,7 @@ pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 pub type Membership = openraft::Membership<u64, Node>;
 /// The last entry that a follower accepted, or its reason for rejecting the append.
 pub(in crate::consensus) type AppendOutcome = openraft::raft::StreamAppendResult<TypeConfig>;
-type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
+pub type LeaderId = openraft::impls::leader_id_adv::LeaderId<u64, u64>;
 
 impl fmt::Display for pb::Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
@@ -96,29 +97,37 @@ pub fn node_from_pb(node: &pb::Node) -> io::Result<Node> {
     })
 }
 
+/// The arbiter is a member only in openraft's form. In the result, it is a field of its voter set.
 pub fn membership_to_pb(membership: &Membership) -> pb::Membership {
+    let arbiter = enrolled_object(membership);
     pb::Membership {
         configs: membership
             .get_joint_config()
             .iter()
             .map(|voters| pb::VoterSet {
-                nodes: voters.iter().copied().collect(),
+                nodes: voters.iter().copied().filter(|id| *id != ARBITER).collect(),
+                arbiter: arbiter.filter(|_| voters.contains(&ARBITER)).unwrap_or(0),
             })
             .collect(),
         nodes: membership
             .nodes()
+            .filter(|(id, _)| **id != ARBITER)
             .map(|(id, node)| (*id, node_to_pb(node)))
             .collect(),
     }
 }
 
 pub fn membership_from_pb(membership: &pb::Membership) -> io::Result<Membership> {
-    let configs: Vec<BTreeSet<u64>> = membership
-        .configs
-        .iter()
-        .map(|set| set.nodes.iter().copied().collect())
-        .collect();
+    let mut configs = Vec::new();
     let mut nodes = BTreeMap::new();
+    for set in &membership.configs {
+        let mut voters = BTreeSet::from_iter(set.nodes.iter().copied());
+        if set.arbiter != 0 {
+            voters.insert(ARBITER);
+            nodes.insert(ARBITER, to_member(set.arbiter));
+        }
+        configs.push(voters);
+    }
     for (id, node) in &membership.nodes {
         nodes.insert(*id, node_from_pb(node)?);
     }

@@ -9,7 +9,7 @@ use openraft::RaftMetrics;
 use openraft::async_runtime::WatchReceiver;
 
 use crate::consensus::error::replacement_steps;
-use crate::consensus::node::{KnownLeader, RaftNode};
+use crate::consensus::node::{KnownLeader, RaftNode, member_nodes};
 use crate::consensus::raft::types::TypeConfig;
 use crate::consensus::read::ReadPath;
 use crate::model::topology::NodeId;
@@ -82,10 +82,9 @@ pub(crate) fn update_peer_addresses(node: &RaftNode, metrics: &RaftMetrics<TypeC
     let own_id = node.id();
     let members = node.members().into_iter().collect();
     node.peers.retain_members(&members);
-    for (id, member) in metrics.membership_config.nodes() {
-        if NodeId(*id) != own_id {
-            node.peers
-                .set_address(NodeId(*id), &member.region, &member.peer);
+    for (id, member) in member_nodes(metrics) {
+        if id != own_id {
+            node.peers.set_address(id, &member.region, &member.peer);
         }
     }
 }

@@ -77,6 +77,7 @@ pub fn three_regions(reachable: &[u64]) -> StatusInputs {
             applied: 42,
             last_log: 43,
             voters: vec![NodeId(1), NodeId(2), NodeId(3)],
+            has_arbiter: false,
             members: Vec::new(),
             writable: true,
             progress: vec![(NodeId(3), 39, None)],

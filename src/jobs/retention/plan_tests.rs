@@ -63,6 +63,7 @@ impl State {
         };
         self.apply_entry(Payload::Membership(pb::Membership {
             configs: vec![pb::VoterSet {
+                arbiter: 0,
                 nodes: ids.to_vec(),
             }],
             nodes: ids.iter().map(|id| (*id, node(id))).collect(),

@@ -69,6 +69,7 @@ impl Peers {
         applied: MetadataClient, Calls, AppliedRequest -> AppliedResponse;
         node_status: MetadataClient, Calls, NodeStatusRequest -> NodeStatusResponse;
         full_status: MetadataClient, Calls, FullStatusRequest -> FullStatusResponse;
+        verify_arbiter: MetadataClient, Calls, VerifyArbiterRequest -> VerifyArbiterResponse;
         // Uses a connection that the pings keep open, because a new one may fail.
         test_connections: MetadataClient, Calls, TestConnectionsRequest -> TestConnectionsResponse;
         // Returns the node's receipts: promises that it has synced blobs and will keep them.

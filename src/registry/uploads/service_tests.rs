@@ -53,6 +53,7 @@ pub(in crate::registry) async fn start_node(snapshots: &Path, blobs: &Path) -> A
         tasks: tasks.clone(),
         tuning: Default::default(),
         keyring: Default::default(),
+        arbiter: None,
     });
     let metadata = metadata.await.unwrap();
     metadata.bootstrap().await.unwrap();

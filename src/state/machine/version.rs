@@ -108,6 +108,9 @@ pub(crate) const VERSION_WITH_RULE_CONFIRMATIONS: u32 = 17;
 /// Enables the defaults that delete more, or can stop clients that worked with 0.8.0.
 pub(crate) const VERSION_WITH_SAFE_DEFAULTS: u32 = 19;
 
+/// Two voters can have an arbiter.
+pub(crate) const VERSION_WITH_ARBITER: u32 = 19;
+
 /// Every command is protobuf. Before, some are [JSON](crate::state::machine::json_commands).
 pub(crate) const VERSION_WITH_PROTOBUF_COMMANDS: u32 = 19;
 

@@ -78,6 +78,14 @@ impl MetadataRpc for MetadataService {
         }))
     }
 
+    async fn verify_arbiter(
+        &self,
+        request: Request<pb::VerifyArbiterRequest>,
+    ) -> Reply<pb::VerifyArbiterResponse> {
+        let response = self.metadata.arbiter().serve_verify(request.into_inner());
+        Ok(Response::new(response.await))
+    }
+
     async fn test_connections(
         &self,
         request: Request<pb::TestConnectionsRequest>,

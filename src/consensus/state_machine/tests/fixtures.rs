@@ -36,7 +36,10 @@ pub(super) fn membership(index: u64) -> pb::Entry {
         role: pb::Role::Voter.into(),
     };
     let membership = pb::Membership {
-        configs: vec![pb::VoterSet { nodes: vec![1] }],
+        configs: vec![pb::VoterSet {
+            nodes: vec![1],
+            arbiter: 0,
+        }],
         nodes: [(1, node)].into(),
     };
     entry(index, pb::entry::Payload::Membership(membership))

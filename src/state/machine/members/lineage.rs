@@ -263,6 +263,7 @@ pub fn begin(before: &Pending, new_lineage: &NewLineage) -> io::Result<Batch> {
     let membership = pb::Membership {
         configs: vec![pb::VoterSet {
             nodes: vec![node.0],
+            arbiter: 0,
         }],
         nodes: BTreeMap::from([(node.0, new_lineage.member.clone())]),
     };

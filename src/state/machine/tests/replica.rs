@@ -100,7 +100,7 @@ impl Replica {
         };
         let nodes = voters.to_vec();
         self.entry(pb::entry::Payload::Membership(pb::Membership {
-            configs: vec![pb::VoterSet { nodes }],
+            configs: vec![pb::VoterSet { nodes, arbiter: 0 }],
             nodes: members.iter().map(node).collect(),
         }));
     }

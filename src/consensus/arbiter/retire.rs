@@ -1,0 +1,67 @@
+//! Retires the arbiter of a lineage before a recovery starts a new one.
+//!
+//! From outside, a destroyed holder looks like one that is cut off and still accepts writes. The latter
+//! rewrites the object regularly, and stops when it no longer can.
+
+use std::time::Duration;
+
+use tokio::time::Instant;
+
+use crate::consensus::arbiter::acknowledgments::MAX_TIME_ALONE;
+use crate::consensus::arbiter::object;
+use crate::consensus::arbiter::object::Problem;
+use crate::model::topology::NodeId;
+use crate::util::conditional_store::{ConditionalStore, WriteError};
+
+/// How long the object must be unchanged before its holder is known to have stopped writing.
+pub(crate) const WATCH_TIME: Duration = MAX_TIME_ALONE.saturating_add(Duration::from_secs(5));
+const POLL_INTERVAL: Duration = Duration::from_secs(2);
+
+/// The reason that the arbiter was not retired.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum RetireError {
+    #[error("a voter is still writing to the arbiter")]
+    InUse,
+    /// Whether a voter still uses the object is unknown.
+    #[error("{0}")]
+    Unusable(String),
+}
+
+impl From<Problem> for RetireError {
+    fn from(problem: Problem) -> RetireError {
+        RetireError::Unusable(problem.to_string())
+    }
+}
+
+/// Returns the voter that may have entries that the other lacks, or `None` if there is none.
+pub(crate) async fn holder(
+    store: &dyn ConditionalStore,
+    id: u64,
+) -> Result<Option<NodeId>, RetireError> {
+    Ok(object::read(store, id).await?.0.holder())
+}
+
+/// Makes the object `id` grant nothing from now on. `survivor` is stopped. If another voter holds the
+/// object, this takes [`WATCH_TIME`]. Succeeds if the object is already retired.
+pub(crate) async fn retire(
+    store: &dyn ConditionalStore,
+    id: u64,
+    survivor: NodeId,
+) -> Result<(), RetireError> {
+    let (record, version) = match object::read(store, id).await {
+        Err(Problem::Retired) => return Ok(()),
+        found => found?,
+    };
+    let deadline = Instant::now() + WATCH_TIME;
+    while record.holder().is_some_and(|holder| holder != survivor) && Instant::now() < deadline {
+        tokio::time::sleep(POLL_INTERVAL).await;
+        if object::read(store, id).await?.0 != record {
+            return Err(RetireError::InUse);
+        }
+    }
+    match object::write(store, &record.retired(), Some(version)).await {
+        Ok(()) => Ok(()),
+        Err(WriteError::Conflict) => Err(RetireError::InUse),
+        Err(error) => Err(Problem::from(error).into()),
+    }
+}
