@@ -4,6 +4,7 @@
 //! Regions are addressed by index. Dropping the cluster kills its processes, and fails the test if
 //! a log contains an unexpected error.
 
+pub mod arbiter;
 mod network;
 mod volumes;
 mod watch;
