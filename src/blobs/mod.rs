@@ -53,6 +53,7 @@ pub(crate) use incoming::upload_reader::{Progress, UploadReader};
 pub(crate) use migration::location::MigrationDirection;
 pub(crate) use object_storage::backend::{Access, Address, Backend};
 pub(crate) use object_storage::bucket::Bucket;
+pub(crate) use object_storage::conditional::ConditionalBucket;
 pub(crate) use object_storage::connect::{Connected, connect};
 pub(crate) use object_storage::credentials::aws_credentials;
 pub(crate) use object_storage::store_error::StoreError;

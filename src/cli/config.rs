@@ -12,11 +12,11 @@ use crate::cli::output::Format;
 use crate::client::{Failure, error_chain};
 use crate::net::certs::chain::Chain;
 use crate::net::certs::{Material, certified, join_secret_material};
-use crate::node::Keyring;
 use crate::node::config::{
     Config, Draft, Problem, Setting, holds_state, likely_mistakes, sample, startup_problems,
     unsafe_settings,
 };
+use crate::node::{Keyring, arbiter};
 use crate::util::clock::wall_ms;
 use crate::util::input_file;
 
@@ -89,6 +89,11 @@ fn check(file: &Path, is_strict: bool, format: Format) -> Result<(), Failure> {
     }
     if is_strict {
         notes.extend(machine_problems(&config));
+        notes.extend(
+            arbiter::open(&config)
+                .err()
+                .map(|error| error_chain(&error)),
+        );
     }
     for warning in &warnings {
         output::eprint(&format!("warning: {warning}\n"));

@@ -41,6 +41,8 @@ pub enum NodeError {
     Metadata(#[from] consensus::StartError),
     #[error(transparent)]
     Blobs(#[from] blobs::OpenError),
+    #[error("failed to create the client for arbiter.store")]
+    Arbiter(#[source] io::Error),
     #[error("failed to bootstrap a new cluster")]
     Bootstrap(#[source] consensus::Error),
     #[error(transparent)]
@@ -123,6 +125,9 @@ impl NodeError {
             | NodeError::Identity(IdentityError::Io(_)) => {
                 "check that the directory is on a working disk with free space and is owned by the \
                  user running Roadstead"
+            }
+            NodeError::Arbiter(_) => {
+                "check arbiter.store, arbiter.endpoint, arbiter.ca and the credentials in the environment"
             }
             NodeError::Blobs(blobs::OpenError::Bucket { .. }) => {
                 "check blobs.store and blobs.endpoint, and that the credentials in the environment \

@@ -41,8 +41,8 @@ use crate::node::member::{Member, MemberConfig, Parts};
 use crate::node::rollout;
 use crate::node::secrets_key::SecretsKey;
 use crate::node::{
-    backup, bootstrap_guard, declared, drill_schedule, first_node, handover, remedy, rendezvous,
-    rivals, safety,
+    arbiter, backup, bootstrap_guard, declared, drill_schedule, first_node, handover, remedy,
+    rendezvous, rivals, safety,
 };
 use crate::registry;
 use crate::registry::Registry;
@@ -83,7 +83,12 @@ struct Servers {
 impl Node {
     /// Starts all components and listeners. The node may not be a cluster member yet.
     pub async fn start(config: Config, tasks: Tasks) -> Result<Node, NodeError> {
-        let tuning = Arc::new(Tuning::load());
+        let mut tuning = Tuning::load();
+        if config.is_dev {
+            tuning.allow_arbiter_directory();
+        }
+        let tuning = Arc::new(tuning);
+        let arbiter = arbiter::open_with(&config, &tuning)?;
         // Opening a store writes to its volume before the store's own monitor runs.
         let (health, startup) = (Health::default(), Tasks::new());
         let _stop_monitors = startup.stop_token().drop_guard();
@@ -160,6 +165,7 @@ impl Node {
             metrics: metrics.clone(),
             tasks: tasks.clone(),
             certificates: Certificates::from_config(&config),
+            arbiter,
         };
         // Load the certificate before waiting for peers, so that a bad file fails immediately.
         let registry_tls = match &config.registry_tls {

@@ -3,6 +3,7 @@
 //! Also contains the node's [`config`] and the offline [`backup`] and recovery operations.
 
 mod adoption;
+pub(crate) mod arbiter;
 pub(crate) mod backup;
 mod blob_volume;
 mod bootstrap_guard;

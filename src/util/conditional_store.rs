@@ -5,6 +5,20 @@ use std::io;
 use bytes::Bytes;
 use futures_util::future::BoxFuture;
 
+/// The size of the largest object that a store reads.
+pub(crate) const MAX_OBJECT_BYTES: usize = 64 << 10;
+
+/// Fails if an object of `bytes` bytes is too large to read.
+pub(crate) fn check_size(bytes: usize) -> io::Result<()> {
+    if bytes > MAX_OBJECT_BYTES {
+        let message = format!(
+            "an object exceeds {MAX_OBJECT_BYTES} bytes, so another program has written it; delete the object"
+        );
+        return Err(io::Error::new(io::ErrorKind::InvalidData, message));
+    }
+    Ok(())
+}
+
 /// Identifies the content that a read returned. Stores use one of the fields, or both.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Version {

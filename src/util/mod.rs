@@ -8,6 +8,7 @@ pub mod clock;
 #[cfg(test)]
 pub(crate) mod closed_port;
 pub mod conditional_store;
+pub(crate) mod directory_store;
 pub(crate) mod disk_io;
 pub(crate) mod disk_reads;
 pub mod durability;

@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 use std::ffi::OsString;
+use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::util::{cache, clock, durability};
@@ -95,6 +96,8 @@ pub(crate) struct Tuning {
     pub panic_apply_tag: Option<String>,
     /// The background loops that panic once, when they start.
     pub panicking_loops: Vec<String>,
+    /// The directory that replaces `arbiter.store`.
+    pub arbiter_directory: Option<PathBuf>,
     /// An offset that is added to the wall clock of the whole process.
     clock_ahead_ms: Option<u64>,
     /// Replaces the disk space reserve of every volume that the process writes to.
@@ -143,6 +146,7 @@ impl Default for Tuning {
             fail_apply_tag: None,
             panic_apply_tag: None,
             panicking_loops: Vec::new(),
+            arbiter_directory: None,
             clock_ahead_ms: None,
             reserve_bytes: None,
             table_entries: None,
@@ -192,6 +196,7 @@ impl Tuning {
             "FAIL_APPLY_TAG" => self.fail_apply_tag = Some(value.to_owned()),
             "PANIC_APPLY_TAG" => self.panic_apply_tag = Some(value.to_owned()),
             "PANIC_LOOPS" => self.panicking_loops = value.split(',').map(str::to_owned).collect(),
+            "ARBITER_DIRECTORY" if !value.is_empty() => self.arbiter_directory = Some(value.into()),
             _ => return self.set_number(name, value.parse().ok()?),
         }
         Some(())
@@ -239,6 +244,11 @@ impl Tuning {
             _ => return None,
         }
         Some(())
+    }
+
+    /// Stops reporting the arbiter's directory as an override. A `dev` cluster has no other store.
+    pub fn allow_arbiter_directory(&mut self) {
+        self.applied.remove("ARBITER_DIRECTORY");
     }
 
     /// Returns the time between two garbage collection passes.

@@ -33,6 +33,17 @@ pub struct Access {
     pub is_geo_replicated: bool,
 }
 
+impl Address {
+    /// Returns whether `other` is this prefix or inside it. An unset endpoint may be any endpoint.
+    pub(crate) fn contains(&self, other: &Address) -> bool {
+        let is_elsewhere = match (&self.access.endpoint, &other.access.endpoint) {
+            (Some(own), Some(other)) => own != other,
+            _ => false,
+        };
+        !is_elsewhere && format!("{other}/").starts_with(&format!("{self}/"))
+    }
+}
+
 impl fmt::Display for Address {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(self.url.as_str().trim_end_matches('/'))

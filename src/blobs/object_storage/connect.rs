@@ -5,8 +5,8 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey};
-use object_store::azure::MicrosoftAzureBuilder;
+use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, S3ConditionalPut};
+use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
 use object_store::gcp::{GoogleCloudStorageBuilder, GoogleConfigKey};
 use object_store::multipart::MultipartStore;
 use object_store::path::Path as ObjectPath;
@@ -37,6 +37,15 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(1);
 /// An object store that supports multipart uploads.
 pub trait Objects: ObjectStore + MultipartStore {}
 impl<T: ObjectStore + MultipartStore> Objects for T {}
+
+/// The data that a client stores.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(super) enum Purpose {
+    Blobs,
+    /// The bucket is at another location than the one that the environment describes, so its
+    /// endpoint selects the AWS region or the Azure account. Requests are not retried.
+    Arbiter,
+}
 
 /// A client for one bucket.
 pub struct Connected {
@@ -160,20 +169,95 @@ pub(super) fn redirects_enabled(address: &Address, env: &Environment) -> bool {
     address.access.redirects && !needs_key
 }
 
+/// Returns the region in an AWS endpoint, such as `https://s3.eu-north-1.amazonaws.com`.
+fn aws_region(endpoint: &Url) -> Option<&str> {
+    let host = endpoint.host_str()?.trim_end_matches(".cn");
+    let mut labels = host.strip_suffix(".amazonaws.com")?.rsplit('.');
+    match labels.find(|label| *label != "vpce")? {
+        "s3" => Some("us-east-1"),
+        label if label.starts_with("s3-") => None,
+        region => Some(region),
+    }
+}
+
+/// Returns the account in an Azure endpoint, such as `https://acme.blob.core.windows.net`.
+fn azure_account(endpoint: &Url) -> Option<&str> {
+    let (name, _) = endpoint.host_str()?.split_once(".blob.core.")?;
+    name.split('.').next()
+}
+
+/// Returns the settings in the variables that start with `prefix`.
+fn settings<K: std::str::FromStr>(env: &Environment, prefix: &str) -> Vec<(K, String)> {
+    let variables = env.iter().filter(|(name, _)| name.starts_with(prefix));
+    variables
+        .filter_map(|(name, value)| {
+            Some((name.to_ascii_lowercase().parse::<K>().ok()?, value.clone()))
+        })
+        .collect()
+}
+
+/// Returns the equivalent of `from_env` for `env`.
+fn google_builder(env: &Environment) -> GoogleCloudStorageBuilder {
+    let mut builder = GoogleCloudStorageBuilder::new();
+    if let Some(path) = env.get("SERVICE_ACCOUNT") {
+        builder = builder.with_service_account_path(path);
+    }
+    for (key, value) in settings::<GoogleConfigKey>(env, "GOOGLE_") {
+        builder = builder.with_config(key, value);
+    }
+    builder
+}
+
+/// Returns the equivalent of `from_env` for `env`.
+fn azure_builder(env: &Environment) -> MicrosoftAzureBuilder {
+    let mut builder = MicrosoftAzureBuilder::new();
+    for (key, value) in settings::<AzureConfigKey>(env, "AZURE_") {
+        builder = builder.with_config(key, value);
+    }
+    if let Some(endpoint) = env.get("IDENTITY_ENDPOINT") {
+        builder = builder.with_msi_endpoint(endpoint);
+    }
+    builder
+}
+
 /// Builds a client with the credentials from this process's environment. Makes no request.
 pub fn connect(address: &Address) -> io::Result<Connected> {
+    connect_for(Purpose::Blobs, address, &credentials::environment())
+}
+
+/// Builds a client with the credentials from `env`. Makes no request.
+pub(super) fn connect_for(
+    purpose: Purpose,
+    address: &Address,
+    env: &Environment,
+) -> io::Result<Connected> {
     let prefix = ObjectPath::from_url_path(address.url.path()).map_err(invalid)?;
     let (scheme, _) = ObjectStoreScheme::parse(&address.url).map_err(invalid)?;
-    let (env, retry) = (credentials::environment(), retry_config());
+    let is_arbiter = purpose == Purpose::Arbiter;
+    let mut retry = retry_config();
+    if is_arbiter {
+        retry.max_retries = 0;
+    }
+    let arbiter_endpoint = address.access.endpoint.as_ref().filter(|_| is_arbiter);
     let (url, endpoint) = (address.url.as_str(), address.access.endpoint.as_ref());
     let endpoint = endpoint.map(|url| url.as_str().trim_end_matches('/'));
     let (objects, signer) = match scheme {
-        ObjectStoreScheme::AmazonS3 => into_handles(s3_client_builder(address, &env)?.build()?),
+        ObjectStoreScheme::AmazonS3 => {
+            let mut s3 = s3_client_builder(address, env)?.with_retry(retry);
+            if is_arbiter {
+                // `AWS_CONDITIONAL_PUT` describes the store of the blobs. A probe tests this one.
+                s3 = s3.with_conditional_put(S3ConditionalPut::ETagMatch);
+            }
+            if let Some(region) = arbiter_endpoint.and_then(aws_region) {
+                s3 = s3.with_region(region);
+            }
+            into_handles(s3.build()?)
+        }
         ObjectStoreScheme::GoogleCloudStorage => {
-            let options = client_options(address, &env, "GOOGLE_")?;
+            let options = client_options(address, env, "GOOGLE_")?;
             // Bulk deletion would use the JSON API even for one object. All other requests use the
             // XML API, which may be the only one that an endpoint or a proxy serves.
-            let mut google = GoogleCloudStorageBuilder::from_env()
+            let mut google = google_builder(env)
                 .with_url(url)
                 .with_disable_bulk_delete(true);
             if let Some(endpoint) = endpoint {
@@ -187,8 +271,11 @@ pub fn connect(address: &Address) -> io::Result<Connected> {
             )
         }
         ObjectStoreScheme::MicrosoftAzure => {
-            let options = client_options(address, &env, "AZURE_")?;
-            let mut azure = MicrosoftAzureBuilder::from_env().with_url(url);
+            let options = client_options(address, env, "AZURE_")?;
+            let mut azure = azure_builder(env).with_url(url);
+            if let Some(account) = arbiter_endpoint.and_then(azure_account) {
+                azure = azure.with_account(account);
+            }
             if let Some(endpoint) = endpoint {
                 azure = azure.with_endpoint(endpoint.to_owned());
             }
@@ -213,4 +300,26 @@ pub fn connect(address: &Address) -> io::Result<Connected> {
 fn into_handles<T: Objects + Signer>(store: T) -> (Arc<dyn Objects>, Arc<dyn Signer>) {
     let store = Arc::new(store);
     (store.clone(), store)
+}
+
+#[test]
+fn a_cloud_endpoint_names_its_region_or_account() {
+    for (host, region, account) in [
+        ("s3.eu-north-1.amazonaws.com", Some("eu-north-1"), None),
+        ("s3.cn-north-1.amazonaws.com.cn", Some("cn-north-1"), None),
+        (
+            "bucket.vpce-1.s3.us-west-2.vpce.amazonaws.com",
+            Some("us-west-2"),
+            None,
+        ),
+        ("s3.amazonaws.com", Some("us-east-1"), None),
+        ("s3-accelerate.amazonaws.com", None, None),
+        ("acme.blob.core.windows.net", None, Some("acme")),
+        ("acme.privatelink.blob.core.windows.net", None, Some("acme")),
+        ("s3.example.com", None, None),
+    ] {
+        let endpoint = Url::parse(&format!("https://{host}")).unwrap();
+        assert_eq!(aws_region(&endpoint), region, "{host}");
+        assert_eq!(azure_account(&endpoint), account, "{host}");
+    }
 }

@@ -4,6 +4,9 @@ pub(super) mod backend;
 pub(super) mod bucket;
 #[cfg(test)]
 pub(super) mod bucket_tests;
+pub(super) mod conditional;
+#[cfg(test)]
+mod conditional_tests;
 pub(super) mod connect;
 #[cfg(test)]
 mod connect_tests;

@@ -20,6 +20,13 @@ const LISTING_PARAMETER: &str = "list-type=2";
 const MALFORMED_PREFIX: &str = "Got invalid ";
 /// The error codes with which S3, Google and Azure report a missing object or upload.
 const MISSING_CODES: [&str; 3] = ["NoSuchKey", "NoSuchUpload", "BlobNotFound"];
+/// The error codes with which S3, Google and Azure report that a write lost to another one.
+const CONFLICT_CODES: [&str; 4] = [
+    "PreconditionFailed",
+    "ConditionalRequestConflict",
+    "ConditionNotMet",
+    "BlobAlreadyExists",
+];
 const MAX_MESSAGE_CHARS: usize = 400;
 const MAX_CODE_CHARS: usize = 64;
 
@@ -60,6 +67,20 @@ pub(crate) fn classify(error: &object_store::Error) -> io::Error {
         return io::ErrorKind::NotFound.into();
     }
     describe(error, &text).into()
+}
+
+/// Returns whether a conditional write failed because the object has changed or was deleted.
+///
+/// object_store uses the same variants for a missing bucket, a lease and a retention policy.
+pub(super) fn is_failed_condition(error: &object_store::Error) -> bool {
+    let text = error.to_string();
+    let Some((status, body)) = parse_response(&text) else {
+        return false;
+    };
+    match xml_element(body, "Code") {
+        Some(code) => CONFLICT_CODES.contains(&code) || MISSING_CODES.contains(&code),
+        None => status.starts_with("412"),
+    }
 }
 
 /// Returns the status, such as `404 Not Found`, and the body of an error response.

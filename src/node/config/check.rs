@@ -194,6 +194,26 @@ impl Draft {
             }),
             directory => directory,
         });
+        let arbiter_access = Access {
+            endpoint: self.arbiter_endpoint,
+            ca: self.arbiter_ca,
+            ..Access::default()
+        };
+        if self.arbiter.is_none() && arbiter_access != Access::default() {
+            problems.push("arbiter.endpoint and arbiter.ca have no effect without arbiter.store; set it, or remove them".to_owned());
+        }
+        let arbiter = self.arbiter.map(|bucket| Address {
+            access: arbiter_access,
+            ..bucket
+        });
+        if let (Some(Backend::Bucket(blobs)), Some(arbiter)) = (&store, &arbiter)
+            && blobs.contains(arbiter)
+        {
+            problems.push(format!(
+                "arbiter.store ({arbiter}) is within blobs.store ({blobs}), so it would fail with this \
+                 region's blobs; use a bucket with another name, outside both regions"
+            ));
+        }
         let (Some(data_dir), true) = (self.data_dir, problems.is_empty()) else {
             let problem = |message| Problem::new(source, message);
             return Err(problems.into_iter().map(problem).collect());
@@ -249,6 +269,7 @@ impl Draft {
             prefetch: self.prefetch.unwrap_or(true),
             store,
             bucket_access,
+            arbiter,
             longest_drill: self
                 .drills_enabled
                 .unwrap_or(false)

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use reqwest::Url;
 
-use crate::blobs::Backend;
+use crate::blobs::{Address, Backend};
 use crate::consensus::Profile;
 use crate::model::access::networks::Networks;
 use crate::model::topology::{DeltaMode, RegionName, Role};
@@ -73,6 +73,9 @@ pub struct Draft {
     pub store_ca: Option<PathBuf>,
     pub store_redirect: Option<bool>,
     pub store_geo_replicated: Option<bool>,
+    pub arbiter: Option<Address>,
+    pub arbiter_endpoint: Option<Url>,
+    pub arbiter_ca: Option<PathBuf>,
     /// Whether failover drills may take this region offline, for at most `drills_max`.
     pub drills_enabled: Option<bool>,
     pub drills_max: Option<Duration>,

@@ -365,6 +365,30 @@ pub(super) const KEYS: &[Key] = &[
         |d, v| put(&mut d.store_geo_replicated, boolean(v)),
     ),
     key(
+        "arbiter",
+        "store",
+        example("\"s3://roadstead-arbiter/production\""),
+        "Location of the arbiter, which lets two voters fail over: an s3://, gs:// or az:// bucket \
+         outside both regions. Use the same location on all nodes. Credentials come from the \
+         environment, as for blobs.store.",
+        |d, v| put(&mut d.arbiter, text(v).and_then(arbiter_bucket)),
+    ),
+    key(
+        "arbiter",
+        "endpoint",
+        example("\"https://s3.eu-north-1.amazonaws.com\""),
+        "Object storage endpoint of the arbiter. An AWS endpoint also selects the bucket's region, \
+         and an Azure endpoint the storage account. If unset, the environment selects them.",
+        |d, v| put(&mut d.arbiter_endpoint, text(v).and_then(arbiter_endpoint)),
+    ),
+    key(
+        "arbiter",
+        "ca",
+        example("\"/etc/roadstead/arbiter-ca.crt\""),
+        "CA certificate for the arbiter's endpoint, if it uses a private CA.",
+        |d, v| put(&mut d.arbiter_ca, path(v)),
+    ),
+    key(
         "replication",
         "delta",
         default("\"auto\""),

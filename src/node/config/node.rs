@@ -5,7 +5,7 @@ use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use crate::blobs::{Access, Backend};
+use crate::blobs::{Access, Address, Backend};
 use crate::consensus::Profile;
 use crate::model::access::networks::Networks;
 use crate::model::topology::{DeltaMode, RegionName, Role};
@@ -85,6 +85,8 @@ pub struct Config {
     pub store: Option<Backend>,
     /// Bucket connection settings. Also used for a bucket that blobs are migrated to at run time.
     pub bucket_access: Access,
+    /// The bucket that has, or will have, the arbiter of two voters.
+    pub arbiter: Option<Address>,
     /// How long a failover drill may take this node offline. `None` disables drills.
     pub longest_drill: Option<Duration>,
     /// The time between two scheduled drills. `None` declares no schedule.

@@ -244,3 +244,52 @@ interval = "7d"
     let message = &problems[0].message;
     assert!(message.starts_with("both a join token and peer.cert"));
 }
+
+#[test]
+fn the_arbiter_is_a_bucket_url_without_credentials() {
+    for setting in [
+        "store = '/mnt/arbiter'",
+        "store = 'file:///mnt/arbiter'",
+        "store = 'https://s3.example.com/third'",
+        "store = 's3://key:secret@third'",
+        "store = 'az://third?sig=secret'",
+        "endpoint = 'https://key:secret@s3.example.com'",
+        "endpoint = 'https://s3.example.com?sig=secret'",
+    ] {
+        let (draft, problems) = parse_file(&format!("[arbiter]\n{setting}"));
+        assert_eq!(problems.len(), 1, "{setting}");
+        assert!(!format!("{problems:?} {draft:?}").contains(":secret"));
+        assert!(!format!("{problems:?} {draft:?}").contains("=secret"));
+    }
+    let problems = config_with(|draft| draft.arbiter_ca = Some("c".into())).unwrap_err();
+    assert_first_contains(&problems, "without arbiter.store");
+}
+
+#[test]
+fn the_arbiter_is_outside_the_prefix_of_the_blobs() {
+    for (arbiter, endpoint, is_valid) in [
+        ("s3://images/r1", "", false),
+        ("s3://images/r1/", "endpoint = 'https://a'", false),
+        ("s3://images/r1/arbiter", "", false),
+        ("s3://images/r1", "endpoint = 'https://b'", true),
+        ("s3://images/r10", "", true),
+        ("gs://images/r1", "", true),
+    ] {
+        let (draft, problems) = parse_file(&format!(
+            "[blobs]\nstore = 's3://images/r1'\nendpoint = 'https://a'\n\
+             [arbiter]\nstore = '{arbiter}'\n{endpoint}"
+        ));
+        assert!(problems.is_empty(), "{problems:?}");
+        match draft.with_placeholders().0.check("-") {
+            Ok(config) => {
+                assert!(is_valid, "{arbiter} {endpoint}");
+                let own_endpoint = config.arbiter.unwrap().access.endpoint;
+                assert_eq!(own_endpoint.is_none(), endpoint.is_empty());
+            }
+            Err(problems) => {
+                assert!(!is_valid, "{arbiter} {endpoint}");
+                assert_first_contains(&problems, "is within blobs.store");
+            }
+        }
+    }
+}

@@ -22,10 +22,11 @@ pub(crate) fn plain_http(config: &Config) -> Option<String> {
     })
 }
 
-/// Returns the problem if the node would reach its bucket directly, because a proxy variable is invalid.
+/// Returns the problem if the node would reach a bucket directly, because a proxy variable is invalid.
 pub(crate) fn bypassed_proxy(config: &Config) -> Option<String> {
     let error = proxy::check_environment().err()?;
-    matches!(config.store, Some(Backend::Bucket(_))).then(|| {
+    let has_bucket = matches!(config.store, Some(Backend::Bucket(_))) || config.arbiter.is_some();
+    has_bucket.then(|| {
         format!("{error}, so requests to the bucket bypass the proxy; correct or unset it")
     })
 }

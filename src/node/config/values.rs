@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use reqwest::Url;
 
+use crate::blobs::{Address, Backend};
 use crate::consensus::Profile;
 use crate::model::topology::{DeltaMode, Role};
 use crate::model::units;
@@ -233,6 +234,25 @@ pub(super) fn urls(items: Vec<String>) -> Result<Vec<String>, String> {
 pub(super) fn endpoint(text: String) -> Result<Url, String> {
     let invalid = || format!("must be a URL such as https://s3.example.com, not {text:?}");
     Url::parse(&url(text.clone()).map_err(|_| invalid())?).map_err(|_| invalid())
+}
+
+/// Parses the arbiter's bucket URL. The error omits the value, which may contain a credential.
+pub(super) fn arbiter_bucket(text: String) -> Result<Address, String> {
+    match Backend::parse(&text) {
+        Ok(Backend::Bucket(address)) => Ok(address),
+        _ => Err("must be s3://BUCKET/PREFIX, gs://BUCKET/PREFIX or az://CONTAINER/PREFIX; set an endpoint in arbiter.endpoint, and credentials in the environment".to_owned()),
+    }
+}
+
+/// Parses the arbiter's endpoint, and refuses the parts of a URL that can hold a credential.
+pub(super) fn arbiter_endpoint(text: String) -> Result<Url, String> {
+    if text.contains(['@', '?', '#']) {
+        return Err(
+            "must not contain a user, a query or a fragment; credentials come from the environment"
+                .to_owned(),
+        );
+    }
+    endpoint(text)
 }
 
 /// Normalizes an HTTP URL as clients do: lowercase host, no default port and no trailing slash.
