@@ -1,9 +1,9 @@
-//! Tests `roadstead dev`: simulated latency between regions, and rejection of invalid options.
+//! Tests `roadstead dev`: simulated latency, the failover of two regions, and rejection of invalid options.
 
 use std::process::Command;
 use std::time::Duration;
 
-use crate::harness::client::Client;
+use crate::harness::client::{Client, Image};
 use crate::harness::cluster::ROADSTEAD;
 use crate::harness::dev::{Dev, dev_command, free_base_port};
 use crate::harness::images::run;
@@ -33,6 +33,24 @@ async fn dev_simulates_round_trip_time() {
     let stderr = String::from_utf8_lossy(&mismatched.stderr).into_owned();
     assert_eq!(mismatched.status.code(), Some(2), "{stderr}");
     assert!(stderr.contains("--rtt 60ms"), "{stderr}");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn dev_with_an_arbiter_accepts_pushes_while_a_region_is_down() {
+    let (dir, base) = (tempfile::tempdir().expect("temp dir"), free_base_port());
+    let _dev = Dev::start_with(dir.path(), base, 2, &["--arbiter"]);
+    let client = Client::new(&format!("127.0.0.1:{}", base + 1));
+    let status = client.json("/api/v1/status").await.expect("a status");
+    assert_eq!(status["arbiter"]["state"], "ready", "{status}");
+    assert_eq!(status["warnings"], serde_json::json!([]), "{status}");
+
+    assert!(dev_command(dir.path(), &["kill", "r1"]).status.success());
+    let image = Image::small("failover");
+    eventually("r2 accepts a push", Duration::from_secs(30), || async {
+        let pushed = client.push("hello", "v2", &image).await.ok()?;
+        pushed.is_success().then_some(())
+    })
+    .await;
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -12,6 +12,7 @@ pub const MAX_REGIONS: u16 = 12;
 #[command(after_help = "Examples:
   roadstead dev
   roadstead dev --fresh --regions 5 --rtt 80ms
+  roadstead dev --fresh --regions 2 --arbiter
   roadstead dev kill r1")]
 pub struct Args {
     /// Set the number of regions, from 1 to 12. Those after the seventh are learners [default: 3]
@@ -33,6 +34,11 @@ pub struct Args {
     /// Simulate this round-trip time between regions, for example 80ms [default: none]
     #[arg(long, value_parser = output::duration, value_name = "TIME")]
     pub rtt: Option<Duration>,
+    /// Run two regions that fail over through an arbiter in the data directory
+    ///
+    /// Also sets the policy `on-unmet=accept`, so that pushes continue with one replica.
+    #[arg(long)]
+    pub arbiter: bool,
     /// Enable authentication
     #[arg(long)]
     pub auth: bool,

@@ -23,6 +23,7 @@ use crate::client::Failure;
 
 /// Enables failure drills, which are harmless on a development cluster.
 const DRILLS_ENV_VAR: &str = "ROADSTEAD_DRILLS__ENABLED";
+const ARBITER_ENV_VAR: &str = "ROADSTEAD_TEST__ARBITER_DIRECTORY";
 
 /// How long a node has to finish its requests and hand over leadership before it is killed.
 const SHUTDOWN_GRACE: Duration = Duration::from_secs(10);
@@ -73,6 +74,9 @@ impl<'a> Children<'a> {
         let mut command = Command::new(&region.command[0]);
         if let Some(admin) = &self.plan.admin {
             command.env(PASSWORD_VARIABLE, admin.password.expose_secret());
+        }
+        if let Some(directory) = &self.plan.arbiter {
+            command.env(ARBITER_ENV_VAR, directory);
         }
         let mut child = command
             .args(&region.command[1..])

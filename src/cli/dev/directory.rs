@@ -10,6 +10,8 @@ use crate::auth::{PASSWORD_FILE, initial_password};
 use crate::cli::dev::arguments::MAX_REGIONS;
 use crate::client::Failure;
 
+const ARBITER_DIRECTORY: &str = "arbiter";
+
 /// The initial admin's password, and the file that stores it.
 #[derive(Clone, Debug)]
 pub struct Admin {
@@ -27,6 +29,13 @@ pub fn load_or_create_admin(dir: &Path) -> Result<Admin, Failure> {
     );
     let password = password.map_err(|error| Failure::failed(&action, &error))?;
     Ok(Admin { password, file })
+}
+
+/// Creates the arbiter's directory if necessary and returns its path.
+pub fn create_arbiter_directory(dir: &Path) -> Result<PathBuf, Failure> {
+    let path = dir.join(ARBITER_DIRECTORY);
+    std::fs::create_dir_all(&path).map_err(|error| Failure::file("create", &path, &error))?;
+    Ok(path)
 }
 
 /// Creates the data directory if necessary and returns its canonical path.
@@ -81,7 +90,8 @@ pub fn lock(dir: &Path) -> Result<DirectoryLock, Failure> {
     }
 }
 
-/// Deletes the regions' data, the admin password and the tour's images. Leaves other files alone.
+/// Deletes the regions' data, the arbiter, the admin password and the tour's images. Leaves other
+/// files alone.
 pub fn remove_regions(dir: &Path) -> Result<(), Failure> {
     let password = dir.join(PASSWORD_FILE);
     if password.exists() {
@@ -90,7 +100,7 @@ pub fn remove_regions(dir: &Path) -> Result<(), Failure> {
     }
     let names = (1..=MAX_REGIONS)
         .map(|i| format!("r{i}"))
-        .chain(["sample", "pulled"].map(str::to_owned));
+        .chain(["sample", "pulled", ARBITER_DIRECTORY].map(str::to_owned));
     for name in names {
         let path = dir.join(name);
         match std::fs::remove_dir_all(&path) {

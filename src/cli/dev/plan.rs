@@ -7,7 +7,8 @@ use std::path::{Path, PathBuf};
 
 use crate::cli::dev::arguments::Args;
 use crate::cli::dev::directory::{
-    Admin, DirectoryLock, claim, load_or_create_admin, lock, remove_regions,
+    Admin, DirectoryLock, claim, create_arbiter_directory, load_or_create_admin, lock,
+    remove_regions,
 };
 use crate::cli::dev::settings::MAX_VOTERS;
 use crate::cli::dev::settings::{ProxyConfig, Settings};
@@ -24,6 +25,8 @@ pub struct Plan {
     pub proxies: Vec<ProxyConfig>,
     /// The initial admin, if authentication is enabled.
     pub admin: Option<Admin>,
+    /// The directory that stands in for the arbiter's bucket, if the cluster has one.
+    pub arbiter: Option<PathBuf>,
     /// Prevents a second `dev` from using the same data directory.
     _lock: DirectoryLock,
 }
@@ -54,6 +57,10 @@ impl Plan {
         }
         settings.save(&dir)?;
         let admin = args.auth.then(|| load_or_create_admin(&dir)).transpose()?;
+        let arbiter = settings
+            .has_arbiter
+            .then(|| create_arbiter_directory(&dir))
+            .transpose()?;
         let regions = (0..settings.regions)
             .map(|i| Region::new(&executable, &dir, settings, i, args.auth))
             .collect();
@@ -63,6 +70,7 @@ impl Plan {
             regions,
             proxies: settings.proxies(),
             admin,
+            arbiter,
             _lock: lock,
         })
     }
@@ -72,6 +80,7 @@ impl Plan {
         let settings = Settings {
             regions,
             base_port: 5000,
+            has_arbiter: false,
             rtt_ms: 0,
         };
         let executable = PathBuf::from("/usr/bin/roadstead");
@@ -81,6 +90,7 @@ impl Plan {
                 .collect(),
             proxies: Vec::new(),
             admin: None,
+            arbiter: None,
             executable,
             dir: dir.to_owned(),
             _lock: lock(dir).expect("the test directory is not locked"),
@@ -157,6 +167,7 @@ mod tests {
             data_dir: dir.to_owned(),
             fresh: false,
             rtt: None,
+            arbiter: false,
             auth: false,
             command: None,
         }
@@ -169,6 +180,7 @@ mod tests {
             let settings = Settings {
                 regions: 7,
                 base_port: base,
+                has_arbiter: false,
                 rtt_ms: 0,
             };
             settings.busy_port().is_none()
@@ -220,6 +232,24 @@ mod tests {
         assert_eq!(again.regions.len(), 2);
         let message = refusal_message(&args(dir.path(), None, base)).await;
         assert!(message.contains("another `roadstead dev`"));
+    }
+
+    #[test]
+    fn an_arbiter_needs_two_regions_and_is_remembered() {
+        let dir = tempfile::tempdir().unwrap();
+        let resolve = |regions, arbiter| {
+            let args = Args {
+                arbiter,
+                ..args(dir.path(), regions, 5000)
+            };
+            Settings::resolve(&args, dir.path())
+        };
+        assert!(resolve(Some(3), true).is_err());
+        assert_eq!(resolve(None, true).unwrap().regions, 2);
+        resolve(Some(2), false).unwrap().save(dir.path()).unwrap();
+        assert!(!resolve(None, false).unwrap().has_arbiter);
+        resolve(None, true).unwrap().save(dir.path()).unwrap();
+        assert!(resolve(None, false).unwrap().has_arbiter);
     }
 
     #[tokio::test]

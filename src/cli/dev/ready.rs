@@ -10,8 +10,10 @@ use http::{HeaderMap, HeaderValue};
 use secrecy::ExposeSecret;
 use serde::de::DeserializeOwned;
 
-use crate::api::endpoints::{GetStatus, ListAccounts, ProbeWrites, PutRegionLocation};
-use crate::api::types::{PlaceRequest, Probe, State, Status};
+use crate::api::endpoints::{
+    GetPolicy, GetStatus, ListAccounts, ProbeWrites, PutRegionLocation, SetPolicy,
+};
+use crate::api::types::{PlaceRequest, PolicyPreviewQuery, PolicyValues, Probe, State, Status};
 use crate::auth::ADMIN;
 use crate::cli::dev::directory::Admin;
 use crate::cli::dev::plan::{Plan, Region};
@@ -84,7 +86,7 @@ fn basic_auth_headers(admin: &Admin) -> Result<HeaderMap, Failure> {
 }
 
 /// Waits until every region sees a leader and all voters, knows the initial admin if there is one,
-/// and has applied a test write.
+/// and has applied a test write. An arbiter must be ready for a failover.
 pub async fn wait_for_cluster(clients: &Clients, plan: &Plan) -> Result<(), Failure> {
     let ready = async {
         for region in &plan.regions {
@@ -99,6 +101,14 @@ pub async fn wait_for_cluster(clients: &Clients, plan: &Plan) -> Result<(), Fail
             }
         }
         let first = &plan.regions[0];
+        if plan.arbiter.is_some() {
+            while accept_one_replica(clients.for_region(first), first)
+                .await
+                .is_none()
+            {
+                tokio::time::sleep(POLL_INTERVAL).await;
+            }
+        }
         let probe = probe(clients.for_region(first), first).await;
         for region in &plan.regions {
             wait_for(clients.for_region(region), region, |status| {
@@ -107,6 +117,11 @@ pub async fn wait_for_cluster(clients: &Clients, plan: &Plan) -> Result<(), Fail
             .await;
         }
         assign_locations(clients, plan).await;
+        if plan.arbiter.is_some() {
+            for region in &plan.regions {
+                wait_for_arbiter(clients.for_region(region), region).await;
+            }
+        }
     };
     tokio::time::timeout(READY_TIMEOUT, ready)
         .await
@@ -167,6 +182,33 @@ async fn wait_for_admin(client: &reqwest::Client, region: &Region) {
         }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Waits until the region reports that either region could take over.
+async fn wait_for_arbiter(client: &reqwest::Client, region: &Region) {
+    loop {
+        let report = try_request(client, region, GetStatus {}, REQUEST_TIMEOUT).await;
+        let report = report.and_then(|report| serde_json::to_value(report).ok());
+        if report.is_some_and(|report| report["arbiter"]["state"] == "ready") {
+            return;
+        }
+        tokio::time::sleep(POLL_INTERVAL).await;
+    }
+}
+
+/// Sets `on-unmet=accept` on `*`, unless the key has a value there. Returns `None` on any error.
+async fn accept_one_replica(client: &reqwest::Client, region: &Region) -> Option<()> {
+    let (prefix, key) = ("*".to_owned(), "on-unmet".to_owned());
+    let request = GetPolicy {
+        prefix: prefix.clone(),
+        query: PolicyPreviewQuery::default(),
+    };
+    let policy = try_request(client, region, request, REQUEST_TIMEOUT).await?;
+    if !policy.set.contains_key(&key) {
+        let body = PolicyValues::from([(key, "accept".into())]);
+        try_request(client, region, SetPolicy { prefix, body }, PROBE_TIMEOUT).await?;
+    }
+    Some(())
 }
 
 /// Commits a test write, retrying until it succeeds.

@@ -14,6 +14,7 @@ use crate::cli::dev::arguments::Args;
 use crate::client::Failure;
 
 const DEFAULT_REGIONS: u16 = 3;
+const ARBITER_REGIONS: u16 = 2;
 /// Further regions are learners.
 pub const MAX_VOTERS: u16 = 7;
 const DEFAULT_BASE_PORT: u16 = 5000;
@@ -23,7 +24,8 @@ const SETTINGS_FILE: &str = "dev.json";
 
 /// The settings that the cluster was created with, stored in `dev.json`.
 ///
-/// They cannot change later, because members identify each other by their peer addresses.
+/// They cannot change later, because members identify each other by their peer addresses. Only an
+/// arbiter can be added.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Settings {
     pub regions: u16,
@@ -31,6 +33,8 @@ pub struct Settings {
     /// The simulated round-trip time between any two regions, or 0 for none.
     #[serde(default)]
     pub rtt_ms: u64,
+    #[serde(default)]
+    pub has_arbiter: bool,
 }
 
 /// The ports and delay of the latency proxy in front of one region's peer listener.
@@ -79,15 +83,21 @@ impl Settings {
     pub fn resolve(args: &Args, dir: &Path) -> Result<Settings, Failure> {
         let stored = if args.fresh { None } else { read(dir)? };
         let fallback = stored.unwrap_or(Settings {
-            regions: DEFAULT_REGIONS,
+            regions: if args.arbiter {
+                ARBITER_REGIONS
+            } else {
+                DEFAULT_REGIONS
+            },
             base_port: DEFAULT_BASE_PORT,
             rtt_ms: 0,
+            has_arbiter: false,
         });
         let rtt_ms = args.rtt.map(|rtt| u64::try_from(rtt.as_millis()));
         let resolved = Settings {
             regions: args.regions.unwrap_or(fallback.regions),
             base_port: args.base_port.unwrap_or(fallback.base_port),
             rtt_ms: rtt_ms.map_or(fallback.rtt_ms, |ms| ms.unwrap_or(u64::MAX)),
+            has_arbiter: fallback.has_arbiter,
         };
         if resolved.rtt_ms > MAX_RTT_MS {
             return Err(Failure::refused(
@@ -115,7 +125,17 @@ impl Settings {
                 ),
                 "use the same settings, delete the data with `--fresh`, or use a different `--data-dir`",
             )),
-            _ => Ok(resolved),
+            _ if args.arbiter && resolved.regions != ARBITER_REGIONS => Err(Failure::refused(
+                format!(
+                    "an arbiter needs exactly two regions, but this cluster has {}",
+                    resolved.regions
+                ),
+                "use `--regions 2`, with `--fresh` to delete an existing cluster, or omit `--arbiter`",
+            )),
+            _ => Ok(Settings {
+                has_arbiter: resolved.has_arbiter || args.arbiter,
+                ..resolved
+            }),
         }
     }
 

@@ -45,6 +45,13 @@ fn write_tour(plan: &Plan, out: &mut String) -> std::fmt::Result {
             region.name, region.registry_port
         )?;
     }
+    if let Some(directory) = &plan.arbiter {
+        writeln!(
+            out,
+            "\nEither region can fail. The arbiter in {} lets the other one take over.",
+            directory.display()
+        )?;
+    }
     // The tour kills the first region, so the console must be served by the last one.
     writeln!(out, "\nOpen the web console: {}/", last.url())?;
     if let Some(admin) = &plan.admin {
@@ -88,7 +95,7 @@ fn write_tour(plan: &Plan, out: &mut String) -> std::fmt::Result {
         "  $ curl -fsS {curl_auth}http://127.0.0.1:{}/v2/hello/tags/list",
         last.registry_port
     )?;
-    if regions.len() > 2 {
+    if regions.len() > 2 || plan.arbiter.is_some() {
         writeln!(out, "Push to {} while r1 is down:", regions[1].name)?;
         writeln!(
             out,
@@ -204,6 +211,16 @@ mod tests {
         let first = index();
         write_sample(dir.path()).unwrap();
         assert_eq!(index(), first);
+    }
+
+    #[test]
+    fn tour_with_arbiter_pushes_during_the_outage() {
+        let dir = tempfile::tempdir().unwrap();
+        let mut plan = Plan::for_test(dir.path(), 2);
+        plan.arbiter = Some(dir.path().join("arbiter"));
+        let text = text(&plan);
+        let (_, outage) = text.split_once("dev kill r1").unwrap();
+        assert!(outage.contains("Push to r2 while r1 is down"), "{text}");
     }
 
     #[tokio::test]
