@@ -18,11 +18,11 @@ use crate::cli::backup::report::{render_images, render_precautions};
 use crate::cli::backup::restore::{unless_interrupted, with_data_dir};
 use crate::cli::backup::salvage;
 use crate::cli::connection::Connection;
-use crate::cli::output;
 use crate::cli::output::Format;
+use crate::cli::{config, output};
 use crate::client::Failure;
 use crate::model::topology::Role;
-use crate::node::backup::recover::{Applied, Collected, Plan};
+use crate::node::backup::recover::{Applied, ArbiterOptions, Collected, Plan};
 use crate::node::backup::{ImageList, recover};
 use crate::util::terminal::quoted;
 
@@ -37,6 +37,29 @@ pub struct Args {
     /// Skip the confirmation prompt
     #[arg(long)]
     yes: bool,
+    #[command(flatten)]
+    arbiter: ArbiterArgs,
+}
+
+#[derive(Debug, clap::Args)]
+pub struct ArbiterArgs {
+    /// Find the arbiter through this node configuration; required if the cluster has an arbiter
+    #[arg(long, value_name = "FILE")]
+    config: Option<PathBuf>,
+    /// Continue if the arbiter is unreachable, missing or not configured. First make sure that the lost regions are
+    /// stopped, because they could otherwise keep accepting writes
+    #[arg(long)]
+    without_arbiter: bool,
+}
+
+impl ArbiterArgs {
+    fn load(&self) -> Result<ArbiterOptions, Failure> {
+        let config = self.config.as_deref().map(config::read).transpose()?;
+        Ok(ArbiterOptions {
+            config: config.map(Box::new),
+            is_optional: self.without_arbiter,
+        })
+    }
 }
 
 #[derive(Debug, clap::Subcommand)]
@@ -85,6 +108,8 @@ pub enum Command {
         /// Confirm that the cluster continues without the data that is stored only in the lost regions
         #[arg(long)]
         i_accept_loss: bool,
+        #[command(flatten)]
+        arbiter: ArbiterArgs,
     },
     /// Undo a recovery on one node
     ///
@@ -143,9 +168,10 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
         ))
         .await;
     };
-    if args.yes || !args.lost.is_empty() {
+    let has_arbiter_option = args.arbiter.config.is_some() || args.arbiter.without_arbiter;
+    if args.yes || !args.lost.is_empty() || has_arbiter_option {
         return Err(Failure::refused(
-            "`--lost` and `--yes` cannot come before a subcommand",
+            "`--config`, `--without-arbiter`, `--lost` and `--yes` cannot come before a subcommand",
             "see `roadstead recover --help`",
         ));
     }
@@ -163,8 +189,10 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
         Command::Apply {
             plan,
             i_accept_loss,
+            arbiter,
         } => {
-            warn(&recover::plan_warnings(&plan));
+            let shown = recover::plan_warnings(&plan);
+            warn(&shown);
             if !i_accept_loss {
                 return Err(Failure::refused(
                     "confirmation required: the cluster continues without the data that is stored only in the lost regions, or that the plan drops",
@@ -172,8 +200,12 @@ pub async fn run(args: Args, connection: Connection, format: Format) -> Result<(
                 ));
             }
             let data_dir = existing_data_dir(connection.data_dir)?;
-            let confirm = &mut recover::confirmed;
-            let applied = recover::apply(&plan, &data_dir, confirm);
+            let arbiter = arbiter.load()?;
+            let mut confirm = |_: &Plan, warnings: &[String], _: &ImageList| {
+                warn(warnings.strip_prefix(&shown[..]).unwrap_or(warnings));
+                std::future::ready(true).boxed()
+            };
+            let applied = recover::apply(&plan, &data_dir, &arbiter, &mut confirm);
             let (applied, role) = with_data_dir(&data_dir, applied).await?;
             let report = AppliedReport { applied, role };
             format.show(&report, |report| render_applied(report, &data_dir))
@@ -237,6 +269,7 @@ fn warn(warnings: &[String]) {
 }
 
 async fn run_alone(args: &Args, data_dir: &Path, format: Format) -> Result<(), Failure> {
+    let arbiter = args.arbiter.load()?;
     let mut old_lineage = String::new();
     let mut confirm = |plan: &Plan, warnings: &[String], images: &ImageList| {
         old_lineage.clone_from(&plan.old_lineage);
@@ -254,7 +287,7 @@ async fn run_alone(args: &Args, data_dir: &Path, format: Format) -> Result<(), F
     };
     let applied = with_data_dir(
         data_dir,
-        recover::recover_alone(data_dir, &args.lost, &mut confirm),
+        recover::recover_alone(data_dir, &args.lost, &arbiter, &mut confirm),
     )
     .await?;
     format.show(
@@ -335,6 +368,10 @@ fn describe_plan(plan: &Plan) -> String {
     );
     if !others.is_empty() {
         text += &format!("must rejoin       {}\n", others.join(", "));
+    }
+    if plan.arbiter.is_some() {
+        let first = &plan.first.region;
+        text += &format!("arbiter           will be retired by {first}, with `--config FILE`\n");
     }
     text
 }

@@ -33,12 +33,16 @@ impl From<Problem> for RetireError {
     }
 }
 
-/// Returns the voter that may have entries that the other lacks, or `None` if there is none.
+/// Returns the voter that may have entries that the other lacks, or `None` if there is none, or if
+/// an earlier recovery has retired the object.
 pub(crate) async fn holder(
     store: &dyn ConditionalStore,
     id: u64,
 ) -> Result<Option<NodeId>, RetireError> {
-    Ok(object::read(store, id).await?.0.holder())
+    match object::read(store, id).await {
+        Err(Problem::Retired) => Ok(None),
+        found => Ok(found?.0.holder()),
+    }
 }
 
 /// Makes the object `id` grant nothing from now on. `survivor` is stopped. If another voter holds the

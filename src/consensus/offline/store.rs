@@ -86,6 +86,8 @@ pub struct Exported {
     pub members: Vec<Member>,
     /// The voter sets that each need a majority. There are two during a joint consensus.
     pub quorums: Vec<Vec<NodeId>>,
+    /// The ID of the arbiter's object, if the voters have one. It is in no voter set.
+    pub arbiter: Option<u64>,
 }
 
 impl OfflineStore {
@@ -160,6 +162,7 @@ impl OfflineStore {
         members.sort_by(|a, b| a.region.cmp(&b.region));
         let membership = applied.membership.unwrap_or_default();
         let sets = membership.membership.unwrap_or_default().configs;
+        let arbiter = sets.iter().map(|set| set.arbiter).find(|id| *id != 0);
         let quorum = |set: pb::VoterSet| set.nodes.into_iter().map(NodeId).collect();
         let quorums = sets.into_iter().map(quorum).collect();
         Ok((
@@ -167,6 +170,7 @@ impl OfflineStore {
                 file,
                 members,
                 quorums,
+                arbiter,
             },
             halt,
         ))

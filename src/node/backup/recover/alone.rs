@@ -5,6 +5,7 @@ use std::path::Path;
 use crate::node::backup::data_dir::RECOVERY_DIR;
 use crate::node::backup::error::Error;
 use crate::node::backup::recover::apply::{Applied, Confirm, apply};
+use crate::node::backup::recover::arbiter::ArbiterOptions;
 use crate::node::backup::recover::collect::collect;
 use crate::node::backup::recover::plan::create_plan;
 
@@ -12,6 +13,7 @@ use crate::node::backup::recover::plan::create_plan;
 pub(crate) async fn recover_alone(
     data_dir: &Path,
     lost: &[String],
+    arbiter: &ArbiterOptions,
     confirm: Confirm<'_>,
 ) -> Result<Applied, Error> {
     let work = data_dir.join(RECOVERY_DIR);
@@ -24,5 +26,5 @@ pub(crate) async fn recover_alone(
         collect(data_dir, &collected).await?;
         create_plan(&plan, &[collected], lost).await?;
     }
-    Ok(apply(&plan, data_dir, confirm).await?.0)
+    Ok(apply(&plan, data_dir, arbiter, confirm).await?.0)
 }

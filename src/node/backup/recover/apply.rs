@@ -27,6 +27,7 @@ use crate::model::topology::{Node, RegionName, Role};
 use crate::node::backup::error::Error;
 use crate::node::backup::images::ImageList;
 use crate::node::backup::manifest::BLOBS_DIR;
+use crate::node::backup::recover::arbiter::ArbiterOptions;
 use crate::node::backup::recover::archive::{LINEAGE_DIRS, LineageArchive};
 use crate::node::backup::recover::collect::open_offline_store;
 use crate::node::backup::recover::files::{
@@ -41,11 +42,6 @@ use crate::state::query::Precautions;
 /// Receives the plan, its warnings and the image report, and returns whether to continue.
 pub(crate) type Confirm<'a> =
     &'a mut (dyn FnMut(&Plan, &[String], &ImageList) -> BoxFuture<'static, bool> + Send);
-
-/// A [`Confirm`] that always continues.
-pub(crate) fn confirmed(_: &Plan, _: &[String], _: &ImageList) -> BoxFuture<'static, bool> {
-    Box::pin(async { true })
-}
 
 /// The result of applying a plan to a data directory.
 #[derive(Clone, Debug, Serialize)]
@@ -66,11 +62,12 @@ pub struct Applied {
 }
 
 /// Applies the plan in `dir` to `data_dir`, and also returns the node's role in the new lineage.
-/// The first node asks `confirm` before it replaces its metadata. The caller must hold the data
-/// directory lock.
+/// The first node asks `confirm` and retires the arbiter before it replaces its metadata. The
+/// caller must hold the data directory lock.
 pub(crate) async fn apply(
     dir: &Path,
     data_dir: &Path,
+    arbiter: &ArbiterOptions,
     confirm: Confirm<'_>,
 ) -> Result<(Applied, Role), Error> {
     let plan: Plan = load(dir, PLAN_FILE, "a recovery plan")?;
@@ -106,7 +103,9 @@ pub(crate) async fn apply(
     check_unchanged(&plan.first, &plan, &local)?;
     let (images, precautions) =
         build_new_lineage(dir, data_dir, &plan, &local, offline_store).await?;
-    if !confirm(&plan, &plan_warnings(dir), &images).await {
+    let mut warnings = plan_warnings(dir);
+    warnings.extend(Box::pin(arbiter.warning(&plan)).await?);
+    if !confirm(&plan, &warnings, &images).await {
         return Err(refused(
             "the recovery was not confirmed",
             "nothing was changed; to skip the prompt, pass `--yes`",
@@ -114,6 +113,7 @@ pub(crate) async fn apply(
     }
     // A lost node may have returned while the operator was deciding.
     check_lost(&plan).await?;
+    Box::pin(arbiter.retire(&plan, local.node)).await?;
     let kept = archive.archive_dirs(&["meta"])?;
     data_dir::rename(&data_dir.join("meta.part"), &data_dir.join("meta"))?;
     let first = Applied {

@@ -48,6 +48,9 @@ pub struct Collected {
     pub members: Vec<Member>,
     /// The voter sets, each of which needs a majority. There are two during a membership change.
     pub quorums: Vec<Vec<String>>,
+    /// The ID of the arbiter's object, if the voters have one. It is in no voter set.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub arbiter: Option<u64>,
     pub metadata: Snapshot,
     /// The blobs on its disk or in its region's bucket.
     pub blobs: Count,
@@ -122,6 +125,7 @@ pub async fn collect(data_dir: &Path, out: &Path) -> Result<Collected, Error> {
         vote_term: local.vote_term,
         members: members.collect(),
         quorums: exported.quorums.into_iter().map(quorum).collect(),
+        arbiter: exported.arbiter,
         metadata,
         blobs,
     };

@@ -6,12 +6,14 @@
 //! Invariants:
 //! - The newest surviving state is the one that is recovered.
 //! - No plan is created while the survivors form a quorum or a node declared lost responds.
+//! - The arbiter, if there is one, is retired before the new lineage starts, unless the operator waives that.
 //! - A node outside the plan cannot join the new lineage. It can be exported, or reinstated in the
 //!   old one.
 //! - A node's metadata is replaced only after the new metadata is complete.
 
 mod alone;
 mod apply;
+mod arbiter;
 mod archive;
 mod collect;
 mod export;
@@ -25,7 +27,8 @@ pub(crate) mod salvage;
 
 pub(crate) use alone::recover_alone;
 pub use apply::Applied;
-pub(crate) use apply::{apply, confirmed};
+pub(crate) use apply::apply;
+pub(crate) use arbiter::ArbiterOptions;
 pub use collect::{Collected, collect};
 pub(crate) use export::export;
 pub(crate) use plan::plan_warnings;

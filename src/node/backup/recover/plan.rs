@@ -48,6 +48,9 @@ pub struct Plan {
     /// The first survivor of each further region rejoins as that region, and the rest as standbys.
     pub others: Vec<Survivor>,
     pub lost: Vec<Member>,
+    /// The ID of the arbiter's object, which the first node retires.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub arbiter: Option<u64>,
     pub metadata: Snapshot,
 }
 
@@ -237,7 +240,8 @@ fn build_plan(
             .filter(|(i, it)| quorum.contains(&it.node) && halted_at(*i).is_none());
         surviving.count() > quorum.len() / 2
     };
-    // A membership change has two voter sets, and an election needs a majority of both.
+    // A membership change has two voter sets, and an election needs a majority of both. The
+    // arbiter does not count, because it may refuse its vote to a survivor.
     if newest_state.quorums.iter().all(is_majority) {
         return Err(refused(
             "the surviving nodes still form a quorum",
@@ -297,6 +301,7 @@ fn build_plan(
         first: survivor(first),
         others: ranked.into_iter().rev().map(survivor).collect(),
         lost,
+        arbiter: newest_state.arbiter,
         metadata: newest_state.metadata.clone(),
     };
     Ok((newest, plan))
@@ -380,6 +385,7 @@ mod tests {
             vote_term: term + 1,
             members: members.iter().map(member).collect(),
             quorums: vec![members.iter().map(|region| member(region).node).collect()],
+            arbiter: None,
             metadata: Snapshot {
                 file: format!("{region}.snap"),
                 bytes: 1,
@@ -496,6 +502,17 @@ mod tests {
         let (_, plan) = build_plan(&[], &survivors, &["r3".to_owned()]).unwrap();
         assert_eq!(plan.first.region, "r2");
         assert!(!plan.is_standby("a", "r1") && plan.is_standby("b", "r1"));
+    }
+
+    #[test]
+    fn plans_to_retire_the_arbiter_unless_both_voters_survive() {
+        let survivors = ["r1", "r2"].map(|region| Collected {
+            arbiter: Some(7),
+            ..collected(region, &["r1", "r2"], (1, 5))
+        });
+        let (_, plan) = build_plan(&[], &survivors[..1], &["r2".to_owned()]).unwrap();
+        assert_eq!(plan.arbiter, Some(7));
+        assert!(rejection(&survivors, &[]).contains("still form a quorum"));
     }
 
     #[test]
