@@ -1,5 +1,8 @@
 //! Adding, removing, losing and recovering regions.
 
+mod arbiter;
+mod arbiter_changes;
+mod arbiter_recovery;
 mod declared;
 mod distant;
 mod drill_images;

@@ -50,16 +50,22 @@ impl Cluster {
         self.dir().join("arbiter")
     }
 
-    /// Returns the file of the arbiter's object. Panics unless there is exactly one.
-    pub fn arbiter_object(&self) -> PathBuf {
+    /// Returns the files of all arbiter objects in the store.
+    pub fn arbiter_objects(&self) -> Vec<PathBuf> {
         let entries = std::fs::read_dir(self.arbiter_dir()).expect("list the arbiter's directory");
-        let mut names = Vec::from_iter(entries.map(|entry| {
+        let names = entries.map(|entry| {
             let name = entry.expect("read a directory entry").file_name();
             name.to_string_lossy().into_owned()
-        }));
-        names.retain(|name| name.starts_with("arbiter-") && name.ends_with(".json"));
-        assert_eq!(names.len(), 1, "{names:?}");
-        self.arbiter_dir().join(&names[0])
+        });
+        let names = names.filter(|name| name.starts_with("arbiter-") && name.ends_with(".json"));
+        names.map(|name| self.arbiter_dir().join(name)).collect()
+    }
+
+    /// Returns the file of the arbiter's object. Panics unless there is exactly one.
+    pub fn arbiter_object(&self) -> PathBuf {
+        let mut objects = self.arbiter_objects();
+        assert_eq!(objects.len(), 1, "{objects:?}");
+        objects.remove(0)
     }
 
     /// Makes every request to the arbiter's store fail, by putting a file in the directory's place.

@@ -1,0 +1,183 @@
+//! Tests the failover between two regions with an arbiter, and failures of the arbiter itself.
+
+use std::time::{Duration, Instant};
+
+use crate::harness::client::Image;
+use crate::harness::cluster::Cluster;
+use crate::harness::commands::{output_text, roadstead};
+use crate::harness::recovery::REPOSITORY;
+use crate::harness::report_duration;
+use crate::harness::wait::eventually;
+
+pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_FAILOVER_TIME: Duration = Duration::from_secs(15);
+
+/// Pushes the image of `tag` to region `i`, without a retry.
+pub(super) async fn push(cluster: &Cluster, i: usize, tag: &str) {
+    let (client, image) = (cluster.client(i), Image::small(tag));
+    let status = client.push(REPOSITORY, tag, &image).await.unwrap();
+    assert_eq!(status, 201, "the push of {tag} to {}", cluster.name(i));
+}
+
+/// Pulls the image that [`push`] pushed as `tag` from region `i`.
+pub(super) async fn pull(cluster: &Cluster, i: usize, tag: &str) {
+    let (client, image) = (cluster.client(i), Image::small(tag));
+    client.pull(REPOSITORY, tag, &image).await.unwrap();
+}
+
+/// Waits until every blob is in both of the first two regions, and either one can fail.
+pub(super) async fn wait_until_redundant(cluster: &Cluster) {
+    cluster.wait_healthy(TIMEOUT).await;
+    for i in 0..2 {
+        cluster.wait_for_arbiter(i, "ready").await;
+    }
+}
+
+async fn wait_for_holder(cluster: &Cluster, observer: usize, holder: usize) {
+    eventually("the status names the holder", TIMEOUT, || async {
+        let status = cluster.status(observer).await?;
+        (status["arbiter"]["holder"] == cluster.name(holder)).then_some(())
+    })
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn either_region_can_fail_and_rejoin() {
+    let mut cluster = Cluster::start_with_arbiter(&[]).await;
+    push(&cluster, 0, "before").await;
+    wait_until_redundant(&cluster).await;
+    let leader = cluster.leader().await;
+    for lost in [leader, 1 - leader] {
+        let survivor = 1 - lost;
+        let tag = format!("without-{}", cluster.name(lost));
+        cluster.kill(lost);
+        pull(&cluster, survivor, "before").await;
+        push(&cluster, survivor, &tag).await;
+        wait_for_holder(&cluster, survivor, survivor).await;
+
+        cluster.run(lost);
+        wait_until_redundant(&cluster).await;
+        pull(&cluster, lost, &tag).await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn a_region_that_missed_writes_serves_stale_pulls_and_refuses_writes() {
+    let mut cluster = Cluster::start_with_arbiter(&[]).await;
+    push(&cluster, 0, "before").await;
+    wait_until_redundant(&cluster).await;
+    cluster.kill(0);
+    push(&cluster, 1, "missed").await;
+    cluster.kill(1);
+    cluster.run(0);
+
+    wait_for_holder(&cluster, 0, 1).await;
+    let client = cluster.client(0);
+    let response = eventually("r1 serves pulls", TIMEOUT, || async {
+        let response = client.manifest(REPOSITORY, "before").await.ok()?;
+        (response.status() == 200).then_some(response)
+    })
+    .await;
+    assert!(response.headers().contains_key("roadstead-staleness-ms"));
+    pull(&cluster, 0, "before").await;
+    let refused = Image::small("refused");
+    let status = client.push(REPOSITORY, "refused", &refused).await;
+    assert_eq!(status.unwrap(), 503);
+    let status = output_text(&roadstead(&cluster, &["status"]));
+    let names_holder = |line: &str| line.starts_with("arbiter: ") && line.contains("r2");
+    assert!(status.lines().any(names_holder), "{status}");
+
+    cluster.run(1);
+    wait_until_redundant(&cluster).await;
+    for i in 0..2 {
+        pull(&cluster, i, "before").await;
+        pull(&cluster, i, "missed").await;
+    }
+    push(&cluster, 0, "after").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn exactly_one_side_of_a_partition_accepts_writes() {
+    let cluster = Cluster::start_with_arbiter(&[]).await;
+    push(&cluster, 0, "before").await;
+    wait_until_redundant(&cluster).await;
+    cluster.partition(0);
+    let attempt = async |i: usize| {
+        let (client, tag) = (cluster.client(i), cluster.name(i));
+        let image = Image::small(tag);
+        let status = client.push(REPOSITORY, tag, &image).await;
+        status.unwrap().as_u16()
+    };
+    let winner = match tokio::join!(attempt(0), attempt(1)) {
+        (201, 503) => 0,
+        (503, 201) => 1,
+        statuses => panic!("{statuses:?}"),
+    };
+    for i in 0..2 {
+        wait_for_holder(&cluster, i, winner).await;
+        pull(&cluster, i, "before").await;
+    }
+
+    cluster.heal();
+    wait_until_redundant(&cluster).await;
+    pull(&cluster, 1 - winner, cluster.name(winner)).await;
+    push(&cluster, 1 - winner, "after").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn an_unreachable_arbiter_only_lowers_the_tolerance() {
+    let cluster = Cluster::start_with_arbiter(&[]).await;
+    let object = cluster.arbiter_object();
+    cluster.break_arbiter();
+    for i in 0..2 {
+        let status = cluster.wait_for_arbiter(i, "unusable").await;
+        assert_eq!(status["failure_tolerance"], 0, "{status}");
+        push(&cluster, i, cluster.name(i)).await;
+    }
+
+    cluster.repair_arbiter();
+    wait_until_redundant(&cluster).await;
+    let status = cluster.wait_for_arbiter(0, "ready").await;
+    assert_eq!(status["failure_tolerance"], 1, "{status}");
+    assert_eq!(cluster.arbiter_object(), object);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn a_deleted_arbiter_is_replaced() {
+    let mut cluster = Cluster::start_with_arbiter(&[]).await;
+    let deleted = cluster.arbiter_object();
+    std::fs::remove_file(&deleted).unwrap();
+    push(&cluster, 0, "meanwhile").await;
+    eventually("the leader creates an object", TIMEOUT, || async {
+        cluster.arbiter_objects().pop()
+    })
+    .await;
+    wait_until_redundant(&cluster).await;
+    assert_ne!(cluster.arbiter_object(), deleted);
+
+    let leader = cluster.leader().await;
+    cluster.kill(leader);
+    push(&cluster, 1 - leader, "after").await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn pushes_resume_within_the_failover_time_at_80_ms() {
+    let env = [("ROADSTEAD_RAFT__PROFILE", "continental")];
+    let mut cluster = Cluster::start_with_arbiter_at(Duration::from_millis(80), &env).await;
+    for role in ["leader", "follower"] {
+        wait_until_redundant(&cluster).await;
+        let leader = cluster.leader().await;
+        let lost = if role == "leader" { leader } else { 1 - leader };
+        let killed_at = Instant::now();
+        cluster.kill(lost);
+        push(&cluster, 1 - lost, role).await;
+        let description = format!("from the kill of the {role} to the first acknowledged push");
+        report_duration(&description, killed_at.elapsed(), MAX_FAILOVER_TIME);
+        cluster.run(lost);
+    }
+}
