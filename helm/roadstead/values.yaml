@@ -65,6 +65,15 @@ cluster:
   # (200 ms). Must be the same in all regions.
   profile: continental
 
+arbiter:
+  # -- Bucket and prefix of the [arbiter](../../docs/install/two-regions.md), with which two regions fail over: `s3://`, `az://` or
+  # `gs://`. It must be in a third location, and the same in both regions. The nodes take their credentials from `extraEnv` or
+  # `serviceAccount`.
+  store: ""
+  # -- Endpoint of the arbiter's store, if it is self-hosted, or in another AWS region or Azure storage account than the
+  # environment selects.
+  endpoint: ""
+
 peer:
   # -- Address (`HOST:PORT`) at which other regions reach this one. It can be changed later. Defaults to the Pod's DNS name,
   # which resolves only inside this Kubernetes cluster. If `replicas` is greater than 1, include `$(POD_INDEX)`, which is
@@ -200,8 +209,9 @@ networkPolicy:
   # providers, CI token issuers, webhook receivers, scanners, and upstream registries. If empty, all destinations are allowed on
   # that port.
   issuers: []
-  # -- Networks of the object storage and of its token service, as NetworkPolicy `to` entries, for use with `peers`. The port is
-  # taken from the store's endpoint. If empty, all destinations are allowed on that port, unless it is 443 and `issuers` is set.
+  # -- Networks of the stores of blobs and of the arbiter, and of their token service, as NetworkPolicy `to` entries, for use with
+  # `peers`. The port is taken from each store's endpoint.
+  # If empty, all destinations are allowed on that port, unless it is 443 and `issuers` is set.
   store: []
   # -- Additional NetworkPolicy `egress` rules for use with `peers`, such as one for an LDAP server on port 636.
   egress: []

@@ -42,6 +42,8 @@
 {{- if ne $delta "auto" }}{{ $_ := set $config "replication" (dict "delta" $delta) }}{{ end -}}
 {{- if .Values.cluster.keyFileSecret }}{{ $_ := set $config "secrets" (dict "key_file" "/etc/roadstead/secrets-key/secrets-key") }}{{ end -}}
 {{- if and .Values.cluster.allowUnencryptedSecrets (not $safety.hasKey) }}{{ $_ := set $config "secrets" (dict "allow_unencrypted" true) }}{{ end -}}
+{{- /* The previous release rejects this section, so it is written only if it has a value. */ -}}
+{{- range $key, $value := .Values.arbiter }}{{ if $value }}{{ $_ := merge $config (dict "arbiter" (dict $key $value)) }}{{ end }}{{ end -}}
 {{- with .Values.traces.collector }}{{ $_ := set $config "traces" (dict "collector" .) }}{{ end -}}
 {{- range $section, $keys := mergeOverwrite $config (deepCopy .Values.extraConfig) }}
 [{{ $section }}]

@@ -8,6 +8,7 @@ after the first release needs its default here too, unless a missing value alrea
 {{- $_ := merge .Values (dict
   "replicas" 1
   "apply" (dict "key" "config.yaml")
+  "arbiter" (dict)
   "drills" (dict "scenario" "region-down")
   "extraCAs" (dict)
   "jobs" (dict "serviceAccount" (dict))
@@ -23,12 +24,23 @@ after the first release needs its default here too, unless a missing value alrea
 {{- range $key, $none := dict "apply" (dict "key" "config.yaml") "upstreams" dict "transfers" dict }}{{ $_ := set $.Values $key $none }}{{ end }}
 {{- end }}
 {{- if .Values.drills.schedule }}{{ include "roadstead.prepareDrills" . }}{{ end }}
+{{- if contains "$(REGION)" (include "roadstead.arbiter" . | fromJson).store }}{{ fail "arbiter.store contains $(REGION), but both regions must use the same bucket and prefix. Remove $(REGION)" }}{{ end }}
 {{- range $key, $value := omit .Values "global" "cluster" "apply" "upstreams" "transfers" }}
 {{- $json := toJson (dict $key $value) }}
 {{- /* Kubernetes replaces the placeholder itself in an environment that defines REGION. */}}
 {{- $isDefined := and (has $key (list "extraEnv" "jobs")) (contains `"name":"REGION"` $json) }}
 {{- if and (contains "$(REGION)" $json) (not $isDefined) }}{{ $_ := set $.Values $key (get (replace "$(REGION)" $.Values.cluster.region $json | fromJson) $key) }}{{ end }}
 {{- end }}
+{{- end }}
+
+{{/* The arbiter's `store` and `endpoint`, as JSON. extraEnv overrides extraConfig, which overrides the chart's values. */}}
+{{- define "roadstead.arbiter" -}}
+{{- $found := dict }}
+{{- range $key := list "store" "endpoint" }}
+{{- $_ := set $found $key (or (dig "arbiter" $key "" ($.Values.extraConfig | default dict)) (get $.Values.arbiter $key) "") }}
+{{- range $.Values.extraEnv }}{{ if and (eq .name (print "ROADSTEAD_ARBITER__" (upper $key))) .value }}{{ $_ := set $found $key .value }}{{ end }}{{ end }}
+{{- end }}
+{{- toJson $found }}
 {{- end }}
 
 {{- define "roadstead.fullname" -}}

@@ -62,12 +62,19 @@ spec:
     {{- end }}
 {{- end }}
 
-{{/* Egress rules for the region's object storage and for the services that issue cloud credentials. */}}
+{{/* Egress rules for the stores of blobs and of the arbiter, and for the services that issue cloud credentials. */}}
 {{- define "roadstead.storeEgress" -}}
 {{- $env := dict }}
 {{- range .Values.extraEnv }}{{ $_ := set $env .name (.value | default "") }}{{ end }}
-{{- $store := or $env.ROADSTEAD_BLOBS__STORE (dig "blobs" "store" "" .Values.extraConfig) }}
-{{- $endpoint := or $env.ROADSTEAD_BLOBS__ENDPOINT (dig "blobs" "endpoint" "" .Values.extraConfig) $env.AWS_ENDPOINT_URL_S3 $env.AWS_ENDPOINT_URL $env.AWS_ENDPOINT $env.AZURE_STORAGE_ENDPOINT "" }}
+{{- $stores := list (dict
+  "store" (or $env.ROADSTEAD_BLOBS__STORE (dig "blobs" "store" "" .Values.extraConfig))
+  "endpoint" (or $env.ROADSTEAD_BLOBS__ENDPOINT (dig "blobs" "endpoint" "" .Values.extraConfig))
+) }}
+{{- $arbiter := include "roadstead.arbiter" . | fromJson }}
+{{- if $arbiter.store }}{{ $stores = append $stores $arbiter }}{{ end }}
+{{- range $stores }}
+{{- $store := .store }}
+{{- $endpoint := or .endpoint $env.AWS_ENDPOINT_URL_S3 $env.AWS_ENDPOINT_URL $env.AWS_ENDPOINT $env.AZURE_STORAGE_ENDPOINT "" }}
 {{- if or (contains "://" $store) $endpoint }}
 {{- $host := (urlParse $endpoint).host }}
 {{- $port := regexFind ":[0-9]+$" $host | trimPrefix ":" | default (ternary "80" "443" (hasPrefix "http:" $endpoint)) }}
@@ -75,9 +82,9 @@ spec:
 # A policy sees the port of the store's Pods, which can differ from the port of its Service.
 - ports: [{protocol: TCP}]
   to: [{namespaceSelector: {matchLabels: {kubernetes.io/metadata.name: {{ index (splitList "." $host) 1 | quote }}}}}]
-{{- else if or .Values.networkPolicy.store (ne $port "443") }}
+{{- else if or $.Values.networkPolicy.store (ne $port "443") }}
 - ports: [{port: {{ $port }}, protocol: TCP}]
-  {{- with .Values.networkPolicy.store }}
+  {{- with $.Values.networkPolicy.store }}
   to: {{- toYaml . | nindent 4 }}
   {{- end }}
 {{- end }}
@@ -85,6 +92,7 @@ spec:
 # The GKE metadata server, with and without Dataplane V2.
 - ports: [{port: 80, protocol: TCP}, {port: 988, protocol: TCP}]
   to: [{ipBlock: {cidr: 169.254.169.254/32}}, {ipBlock: {cidr: 169.254.169.252/32}}]
+{{- end }}
 {{- end }}
 {{- end }}
 {{- if not (hasKey $env "AWS_ACCESS_KEY_ID") }}

@@ -1,6 +1,7 @@
 //! Tests the Helm chart without a Kubernetes cluster: rendered manifests and node configurations
 //! are valid, and invalid values are rejected with advice.
 
+mod arbiter;
 mod drills;
 mod nodes;
 mod unsafe_values;
@@ -46,6 +47,7 @@ const EXAMPLES: &[&[&str]] = &[
     &["one-region.yaml"],
     &["three-regions.yaml"],
     &["three-regions.yaml", "five-regions.yaml"],
+    &["three-regions.yaml", "two-regions-and-arbiter.yaml"],
     &["three-regions.yaml", "two-regions-and-witness.yaml"],
     &["one-region.yaml", "bucket.yaml"],
     &["three-regions.yaml", "bucket.yaml", "several-nodes.yaml"],
