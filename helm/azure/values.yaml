@@ -7,6 +7,8 @@ cluster:
   keyFileSecret: roadstead
   adminTokenSecret: roadstead
   adminPasswordSecret: roadstead
+# Only two regions use an arbiter.
+arbiter: {${arbiter}}
 # Workload identity requires both this label and AZURE_STORAGE_ACCOUNT_NAME.
 podLabels: {azure.workload.identity/use: "true"}
 peer:
