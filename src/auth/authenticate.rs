@@ -114,8 +114,13 @@ impl Login {
         let staleness = read.map_err(io::Error::other)?.staleness;
         if staleness.is_some_and(|age| age > max_stale) {
             Err(Denied::NotYet(
-                "this region has been partitioned for longer than registry.auth_max_stale allows; \
-                 use a region that has a quorum, or restore the quorum",
+                if self.inner.metadata.others_can_have_quorum() {
+                    "this region has been partitioned for longer than registry.auth_max_stale allows; \
+                 use a region that has a quorum, or restore the quorum"
+                } else {
+                    "this region has been partitioned for longer than registry.auth_max_stale allows; \
+                 restore the quorum"
+                },
             ))
         } else {
             Ok(())

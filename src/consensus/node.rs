@@ -4,8 +4,8 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU64};
+use std::sync::atomic::AtomicU64;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use openraft::RaftMetrics;
@@ -16,7 +16,7 @@ use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use tonic::Status;
 
-use crate::consensus::arbiter::member::ARBITER;
+use crate::consensus::arbiter::member::{ARBITER, partner};
 use crate::consensus::error::Error;
 use crate::consensus::raft::log_store::LogStore;
 use crate::consensus::raft::types::{StoredMembership, TypeConfig};
@@ -31,6 +31,7 @@ use crate::state::keyring::Keyring;
 use crate::state::query::view::View;
 use crate::util::clock::Clock;
 use crate::util::durability::WriteKind;
+use crate::util::locks::Locked;
 use crate::util::shared::Shared;
 use crate::util::tasks::Tasks;
 use crate::util::telemetry::Metrics;
@@ -91,8 +92,8 @@ pub(crate) struct RaftNode {
     pub leader: watch::Sender<KnownLeader>,
     /// Published by `halt.rs`.
     pub log_state: watch::Sender<LogState>,
-    /// Published by `arbiter/access.rs`. `false` if the arbiter is known not to vote for this node.
-    pub arbiter_may_vote: AtomicBool,
+    /// Published by `arbiter/access.rs`. Why the arbiter does not vote for this node, if that is known.
+    pub arbiter_refusal: Mutex<Option<&'static str>>,
 }
 
 impl RaftNode {
@@ -179,6 +180,14 @@ impl RaftNode {
     /// Returns a copy of openraft's current metrics.
     pub fn raft_metrics(&self) -> RaftMetrics<TypeConfig> {
         self.raft.metrics().borrow_watched().clone()
+    }
+
+    /// Returns why this node cannot take over from the other of two voters, if that one is
+    /// unreachable and the arbiter is known to refuse. Every client may read the reason.
+    pub fn failover_obstacle(&self) -> Option<&'static str> {
+        let refusal = (*self.arbiter_refusal.locked())?;
+        let other = partner(self.membership().membership(), self.id())?;
+        (!self.peers.may_be_reachable(other)).then_some(refusal)
     }
 
     /// Returns the latest membership. Its voters can include the arbiter.

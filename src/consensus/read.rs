@@ -15,7 +15,6 @@
 //! immediately on a node that is isolated from a majority, or that cannot apply log entries.
 
 use std::io;
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -249,7 +248,7 @@ impl ReadPath {
         let voters = || metrics.membership_config.voter_ids().map(NodeId);
         let can_vote = |id: &NodeId| {
             if id.0 == ARBITER {
-                return self.node.arbiter_may_vote.load(Ordering::Relaxed);
+                return self.node.arbiter_refusal.locked().is_none();
             }
             (*id == self.node.id() || peers.may_be_reachable(*id))
                 && !peers.has_stalled_metadata(*id)
@@ -259,8 +258,8 @@ impl ReadPath {
             || voters().filter(can_vote).count() > voters().count() / 2
     }
 
-    /// Returns whether the voters other than this node are enough for a quorum.
-    fn others_can_have_quorum(&self) -> bool {
+    /// Returns whether the voters other than this node, with any arbiter, are enough for a quorum.
+    pub fn others_can_have_quorum(&self) -> bool {
         let metrics = self.node.raft_metrics();
         let voters = || metrics.membership_config.voter_ids().map(NodeId);
         voters().filter(|id| *id != self.node.id()).count() > voters().count() / 2
@@ -274,7 +273,9 @@ impl ReadPath {
         } else if self.node.check_not_halted().is_err() {
             Some("a log entry cannot be applied; see `roadstead status`")
         } else if self.has_outlasted_failover() && !self.may_reach_majority() {
-            Some(if self.others_can_have_quorum() {
+            Some(if let Some(obstacle) = self.node.failover_obstacle() {
+                obstacle
+            } else if self.others_can_have_quorum() {
                 "it has no contact with a quorum; if only this region is cut off, use another one"
             } else {
                 "it has no contact with a quorum; the other voter must come back online"
@@ -336,7 +337,10 @@ impl ReadPath {
                 return Ok(());
             }
             if budget.is_spent() {
-                let reason = "timed out waiting for the leader to confirm this read".to_owned();
+                let mut reason = "timed out waiting for the leader to confirm this read".to_owned();
+                if let Some(obstacle) = self.node.failover_obstacle() {
+                    reason += &format!(": {obstacle}");
+                }
                 return Err(Error::Unavailable(reason));
             }
             // Counts this read in the `held_requests` gauge until the guard is dropped.

@@ -205,7 +205,7 @@ impl Metadata {
             tuning,
             keyring,
             erased_up_to: Default::default(),
-            arbiter_may_vote: true.into(),
+            arbiter_refusal: Default::default(),
             metrics,
             stop: tasks.stop_token().child_token(),
             tasks,

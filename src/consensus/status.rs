@@ -218,6 +218,17 @@ impl Metadata {
         self.inner.arbiter.status()
     }
 
+    /// Returns why this node cannot take over from the other of two voters, which is unreachable.
+    pub(crate) fn failover_obstacle(&self) -> Option<&'static str> {
+        self.inner.node.failover_obstacle()
+    }
+
+    /// Returns whether other regions can have a quorum without this node. If not, an error must not
+    /// send the client there.
+    pub(crate) fn others_can_have_quorum(&self) -> bool {
+        self.inner.reads.others_can_have_quorum()
+    }
+
     /// Returns the metadata part of this node's status report to its peers.
     pub fn node_status(&self) -> io::Result<peer::NodeStatusResponse> {
         let (state_hash_index, state_hash) = self.view().state_hash()?;

@@ -224,6 +224,15 @@ impl WritePath {
         }
     }
 
+    /// Returns the error of a write that was never proposed. If this node cannot take over from the
+    /// other of two voters, the cause of that replaces `symptom`.
+    fn unavailable(&self, symptom: &str) -> Error {
+        Error::Unavailable(match self.node.failover_obstacle() {
+            Some(obstacle) => format!("this region accepts no writes, because {obstacle}"),
+            None => symptom.to_owned(),
+        })
+    }
+
     /// Waits until this boot's `Boot` entry has been applied.
     async fn wait_for_boot(&self, budget: Budget) -> Result<(), Error> {
         let mut boot = self.boot_applied();
@@ -236,7 +245,7 @@ impl WritePath {
             applied = tokio::time::timeout_at(budget.deadline(), boot.wait_for(|b| *b)) => match applied {
                 Ok(Ok(_)) => Ok(()),
                 Ok(Err(_)) => Err(Error::Stopping),
-                Err(_) => Err(Error::Unavailable("this node has not registered its startup with the cluster yet".to_owned())),
+                Err(_) => Err(self.unavailable("this node has not registered its startup with the cluster yet")),
             }
         }
     }
@@ -272,7 +281,7 @@ impl WritePath {
                 return Err(if request.sent {
                     Error::OutcomeUnknown
                 } else {
-                    Error::Unavailable(format!("timed out waiting for the leader: {reason}"))
+                    self.unavailable(&format!("timed out waiting for the leader: {reason}"))
                 });
             }
             // Counts this write in the `held_requests` gauge until the guard is dropped.

@@ -2,7 +2,6 @@
 //!
 //! The node changes the object only after it has seen the store reject an outdated condition.
 
-use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -15,6 +14,7 @@ use crate::consensus::arbiter::object::Problem;
 use crate::consensus::arbiter::record::Record;
 use crate::consensus::node::RaftNode;
 use crate::model::proto::peer::v1 as pb;
+use crate::model::topology::NodeId;
 use crate::util::conditional_store::{ConditionalStore, Version, WriteError};
 use crate::util::locks::Locked;
 
@@ -203,12 +203,14 @@ impl Access {
                 let _ = self.read(id).await;
                 last_read = Some((id, Instant::now()));
             }
-            let may_vote = object.is_none_or(|id| match self.last_observed(id) {
-                Ok(record) => record.is_current(self.node.id(), self.is_boot_applied()),
-                Err(problem) => problem == Problem::Unchecked,
+            let refusal = object.and_then(|id| {
+                refusal_of(
+                    self.last_observed(id),
+                    self.node.id(),
+                    self.is_boot_applied(),
+                )
             });
-            let published = &self.node.arbiter_may_vote;
-            published.store(may_vote, Ordering::Relaxed);
+            *self.node.arbiter_refusal.locked() = refusal;
             tokio::select! {
                 biased;
                 () = self.node.stop.cancelled() => return,
@@ -277,6 +279,34 @@ impl Access {
     }
 }
 
+/// Returns why the arbiter does not vote for `node`. Clients read the reason, so it has neither the
+/// store's location nor its error.
+fn refusal_of(
+    observed: Result<Record, Problem>,
+    node: NodeId,
+    is_boot_applied: bool,
+) -> Option<&'static str> {
+    Some(match observed {
+        Ok(record) if record.is_current(node, is_boot_applied) => return None,
+        Err(Problem::Unchecked) => return None,
+        Ok(record) if record.holder().is_some() => {
+            "the other region is unreachable and holds the arbiter, so it may have newer writes; \
+             use that region, or bring it back online"
+        }
+        Ok(_) => {
+            "this node has restarted, and cannot know that it is up to date while the other region \
+             is unreachable; use that region, or bring it back online"
+        }
+        Err(Problem::Unreachable(_)) => {
+            "the other region and the arbiter are both unreachable; if only this region is cut off, \
+             use the other one"
+        }
+        Err(_) => {
+            "the other region is unreachable, and the arbiter is unusable; see `roadstead status`"
+        }
+    })
+}
+
 fn state_of(problem: Option<&Problem>) -> pb::ArbiterState {
     match problem {
         None => pb::ArbiterState::Usable,
@@ -287,5 +317,38 @@ fn state_of(problem: Option<&Problem>) -> pb::ArbiterState {
         Some(Problem::Damaged(_)) => pb::ArbiterState::Damaged,
         Some(Problem::Retired) => pb::ArbiterState::Retired,
         Some(Problem::IgnoresConditions) => pb::ArbiterState::IgnoresConditions,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_refusal_names_its_cause_but_not_the_store() {
+        let held_by = |node: u64| {
+            let record = serde_json::json!({
+                "id": 7, "counter": 1, "vote": {"term": 2, "node": node},
+                "is_held": true, "last_entry": null, "is_retired": false,
+            });
+            Ok(Record::decode(record.to_string().as_bytes()).unwrap())
+        };
+        let unreachable = Problem::Unreachable("s3://private".to_owned());
+        let damaged = Problem::Damaged("s3://private".to_owned());
+        for (observed, is_boot_applied, expected) in [
+            (Ok(Record::new(7)), true, None),
+            (held_by(1), false, None),
+            (Err(Problem::Unchecked), true, None),
+            (held_by(2), true, Some("holds the arbiter")),
+            (Ok(Record::new(7)), false, Some("has restarted")),
+            (Err(unreachable), true, Some("both unreachable")),
+            (Err(damaged), true, Some("is unusable")),
+        ] {
+            let refusal = refusal_of(observed, NodeId(1), is_boot_applied);
+            assert_eq!(refusal.is_some(), expected.is_some(), "{refusal:?}");
+            let text = refusal.unwrap_or_default();
+            assert!(text.contains(expected.unwrap_or_default()), "{text}");
+            assert!(!text.contains("private"), "{text}");
+        }
     }
 }

@@ -292,10 +292,10 @@ impl Replicator {
                         "regions that share a store count as one, and no other store is \
                          reachable; push again when `roadstead status` shows that more regions are up"
                     }
-                    0 => {
+                    0 => self.node.metadata.failover_obstacle().unwrap_or(
                         "no other region is reachable and has working storage; push again when \
-                         `roadstead status` shows that more regions are up"
-                    }
+                         `roadstead status` shows that more regions are up",
+                    ),
                     _ => {
                         "replication is not making progress; push again later, and check `roadstead status` for a full disk"
                     }

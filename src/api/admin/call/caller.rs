@@ -281,10 +281,11 @@ impl Caller {
             Err(_) => {
                 let reason = "no leader confirms that this node knows every revoked credential";
                 let message = format!("this operation ({action}) is unavailable, because {reason}");
-                let hint = quorum_hint(
-                    "use a region that has a quorum, or run the command on this node's host with \
-                     `--data-dir DIR`",
-                );
+                let locally = "run the command on this node's host with `--data-dir DIR`";
+                let hint = match metadata.others_can_have_quorum() {
+                    true => quorum_hint(&format!("use a region that has a quorum, or {locally}")),
+                    false => quorum_hint(locally),
+                };
                 (reason, ApiError::service_unavailable(message, &hint))
             }
         };
