@@ -53,13 +53,14 @@ impl Transition {
     ) -> Result<BTreeMap<Cause, Effects>, ApiError> {
         let (change, mut all) = (Arc::new(self), BTreeMap::<Cause, Effects>::new());
         let (now_ms, mut pulls) = (caller.now_ms(), exposure::PullCheck::new(api, caller));
+        let has_arbiter = api.metadata.status().has_arbiter;
         for (name, keys) in &change.edits {
             let prefix: Prefix = name.parse().map_err(io::Error::other)?;
             let (shared, edit) = (change.clone(), (prefix.clone(), keys.clone()));
             let walk = api.walk(move |_| {
                 let (prefix, keys) = &edit;
                 let mut warnings = policy_values::warnings(&shared.after, prefix, keys, now_ms)?;
-                warnings.extend(tolerance::warning(&shared, prefix, keys)?);
+                warnings.extend(tolerance::warning(&shared, prefix, keys, has_arbiter)?);
                 Ok((warnings, shared.repositories(prefix, exposure::PULL_KEYS)?))
             });
             let (mut warnings, gated) = walk.await?;

@@ -9,7 +9,7 @@ use crate::state::View;
 const PUSH_KEYS: [Key; 3] = [Key::Ack, Key::Regions, Key::OnUnmet];
 
 /// Returns how many regions can fail before pushes to `prefix` stop, if all regions work.
-fn of_pushes(view: &View, prefix: &Prefix) -> io::Result<usize> {
+fn of_pushes(view: &View, prefix: &Prefix, has_arbiter: bool) -> io::Result<usize> {
     let policy = view.policy(prefix)?;
     let needed = if policy.accept_unmet.value {
         1
@@ -24,10 +24,11 @@ fn of_pushes(view: &View, prefix: &Prefix) -> io::Result<usize> {
         .nodes()?
         .into_iter()
         .filter(|node| node.target_role().votes());
+    let votes = voters.count() + usize::from(has_arbiter);
     Ok(allowed
         .count()
         .saturating_sub(needed)
-        .min(voters.count().saturating_sub(1) / 2))
+        .min(votes.saturating_sub(1) / 2))
 }
 
 /// Returns the warning for the edit of `keys` on `prefix`, if it needs one.
@@ -35,13 +36,14 @@ pub(super) fn warning(
     change: &Transition,
     prefix: &Prefix,
     keys: &[Key],
+    has_arbiter: bool,
 ) -> io::Result<Option<String>> {
     if !PUSH_KEYS.iter().any(|key| keys.contains(key)) {
         return Ok(None);
     }
     let (before, after) = (
-        of_pushes(&change.before, prefix)?,
-        of_pushes(&change.after, prefix)?,
+        of_pushes(&change.before, prefix, has_arbiter)?,
+        of_pushes(&change.after, prefix, has_arbiter)?,
     );
     Ok((after < before).then(|| {
         format!(

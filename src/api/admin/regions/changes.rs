@@ -14,12 +14,12 @@ use crate::api::admin::call::{
     Api, ApiError, ApiResult, Body, Caller, FileCheck, Route, gather, route,
 };
 use crate::api::admin::regions::join_tokens::revoke_all;
-use crate::api::admin::regions::node::{HINT, member_node, unfinished_pushes};
+use crate::api::admin::regions::node::{HINT, arbiter_setup, member_node, unfinished_pushes};
 use crate::api::admin::regions::remaining_files::{CHECK_IN_PROGRESS, check_remaining_files};
 use crate::api::admin::regions::removal::{
     Obstacle, QUORUM_HINT, check_remaining_replicas, plan_removal, under_replication_warning,
 };
-use crate::api::admin::regions::tolerance::tolerance;
+use crate::api::admin::regions::tolerance::{ArbiterSetup, tolerance};
 use crate::api::endpoints::{
     DrainRegion, PutRegionRole, RemoveRegion, RemoveStandby, ResumeRegion,
 };
@@ -45,8 +45,9 @@ fn change_response(
     nodes: &[NodeInfo],
     region: String,
     role: Option<Role>,
+    arbiter: &ArbiterSetup,
 ) -> ApiResult<RegionChanged> {
-    let tolerance = tolerance(nodes, &region, role);
+    let tolerance = tolerance(nodes, &region, role, arbiter);
     Ok(Json(RegionChanged { region, tolerance }))
 }
 
@@ -82,6 +83,7 @@ async fn drain(
         &api.metadata.view().nodes()?,
         name,
         Some(node.target_role()),
+        &ArbiterSetup::of(&inputs),
     )?;
     response.0.tolerance.warnings.extend(warnings);
     Ok(response)
@@ -100,10 +102,11 @@ async fn resume(
             hint,
         ));
     }
+    let arbiter = arbiter_setup(&api).await?;
     let resume = Command::Resume(pb::Resume { node: node.id.0 });
     caller.commit("region-resume", &name, "", resume).await?;
     let nodes = api.metadata.view().nodes()?;
-    change_response(&nodes, name, Some(node.target_role()))
+    change_response(&nodes, name, Some(node.target_role()), &arbiter)
 }
 
 async fn set_role(
@@ -125,7 +128,7 @@ async fn set_role(
         role: pb::Role::from(role).into(),
     });
     caller.commit("region-role", &name, role, set).await?;
-    change_response(&nodes, name, Some(role))
+    change_response(&nodes, name, Some(role), &ArbiterSetup::of(&inputs))
 }
 
 fn is_standby(node: &NodeInfo, region: &str) -> bool {
@@ -169,14 +172,20 @@ async fn remove_node(
         nodes: [leaving.id].into(),
         ..Outage::default()
     };
-    if let Some(reason) = gather(&api, true).await?.link_cut_by(&outage) {
+    let inputs = gather(&api, true).await?;
+    if let Some(reason) = inputs.link_cut_by(&outage) {
         return Err(ApiError::conflict(reason, "repair the link first"));
     }
     let remove = remove_standby_command(leaving.id);
     caller
         .commit("region-remove-node", &name, &node, remove)
         .await?;
-    change_response(&nodes, name, Some(active.target_role()))
+    change_response(
+        &nodes,
+        name,
+        Some(active.target_role()),
+        &ArbiterSetup::of(&inputs),
+    )
 }
 
 /// Starts the removal of a region. The leader completes it.

@@ -11,8 +11,8 @@ use crate::api::admin::call::{
     unavailable,
 };
 use crate::api::admin::regions::expected_fill::expected_fill;
-use crate::api::admin::regions::node::member_node;
-use crate::api::admin::regions::tolerance::tolerance;
+use crate::api::admin::regions::node::{arbiter_setup, member_node};
+use crate::api::admin::regions::tolerance::{ArbiterSetup, tolerance};
 use crate::api::endpoints::{CancelJoins, CreateJoinToken};
 use crate::api::types::{Cancelled, JoinInvitation, JoinTokenRequest};
 use crate::cluster::enrollment::{new_join_token, signing_ca};
@@ -70,7 +70,8 @@ async fn create(
         require_bucket(&api, region.as_str()).await?;
     }
     api.metadata.refresh().await;
-    let mut invitation = plan_join(&api, &region, role)?;
+    let arbiter = arbiter_setup(&api).await?;
+    let mut invitation = plan_join(&api, &region, role, &arbiter)?;
     invitation.is_role_open = chosen.is_none();
     if let Some(encryption) = api.metadata.view().encryption()? {
         invitation.tolerance.warnings.push(format!(
@@ -198,7 +199,12 @@ pub(super) async fn revoke_all(
 }
 
 /// Builds an invitation without a token: the join settings and the effect on failure tolerance.
-fn plan_join(api: &Api, region: &RegionName, role: Role) -> Result<JoinInvitation, ApiError> {
+fn plan_join(
+    api: &Api,
+    region: &RegionName,
+    role: Role,
+    arbiter: &ArbiterSetup,
+) -> Result<JoinInvitation, ApiError> {
     let nodes = api.metadata.view().nodes()?;
     if role != Role::Standby && nodes.iter().any(|node| node.region == *region) {
         let message =
@@ -221,7 +227,7 @@ fn plan_join(api: &Api, region: &RegionName, role: Role) -> Result<JoinInvitatio
         join: join_addresses(api, &nodes),
         raft_profile: api.profile.as_str().to_owned(),
         registry_tls: api.has_registry_tls,
-        tolerance: tolerance(&nodes, region.as_str(), effective_role),
+        tolerance: tolerance(&nodes, region.as_str(), effective_role, arbiter),
         is_listed: api.metadata.identity().is_listed(),
         is_role_open: false,
         needs_own_certificate: signing_ca(&api.metadata)?.is_none(),

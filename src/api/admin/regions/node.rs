@@ -8,13 +8,22 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 
-use crate::api::admin::call::{Api, ApiError, active_node};
+use crate::api::admin::call::{Api, ApiError, active_node, gather};
+use crate::api::admin::regions::tolerance::ArbiterSetup;
 use crate::model::proto::peer::v1::VouchedRequest;
 use crate::state::View;
 use crate::state::query::NodeInfo;
 
 pub const HINT: &str = "check the regions and pending changes with `roadstead region list`";
 const PEER_TIMEOUT: Duration = Duration::from_secs(2);
+
+/// Collects the nodes' reports of the arbiter. Calls no node if this one knows of no arbiter.
+pub async fn arbiter_setup(api: &Api) -> io::Result<ArbiterSetup> {
+    if api.metadata.arbiter_status().is_none() {
+        return Ok(ArbiterSetup::default());
+    }
+    Ok(ArbiterSetup::of(&gather(api, true).await?))
+}
 
 pub fn unknown_region(region: &str) -> ApiError {
     ApiError::unknown(

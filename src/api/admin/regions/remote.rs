@@ -5,8 +5,8 @@ use axum::Json;
 use axum::extract::{Path, State};
 
 use crate::api::admin::call::{Api, ApiError, ApiResult, Caller, Route, gather, route};
-use crate::api::admin::regions::node::member_node;
-use crate::api::admin::regions::tolerance::tolerance;
+use crate::api::admin::regions::node::{arbiter_setup, member_node};
+use crate::api::admin::regions::tolerance::{ArbiterSetup, tolerance};
 use crate::api::endpoints::{SetRemote, UnsetRemote};
 use crate::api::types::RegionChanged;
 use crate::model::policy::{Prefix, required_copies};
@@ -52,7 +52,7 @@ async fn set(
         grace_ms: REMOTE_GRACE_MS,
     });
     caller.commit(ACTION, &name, "on", drain).await?;
-    let mut response = changed(&api, name, before)?;
+    let mut response = changed(&api, name, before, &ArbiterSetup::of(&inputs))?;
     response
         .0
         .tolerance
@@ -72,9 +72,10 @@ async fn unset(
         .await?;
     let node = member_node(&api, &name)?;
     refuse_if_leaving(&node)?;
+    let arbiter = arbiter_setup(&api).await?;
     let resume = Command::Resume(pb::Resume { node: node.id.0 });
     caller.commit(ACTION, &name, "off", resume).await?;
-    changed(&api, name, before)
+    changed(&api, name, before, &arbiter)
 }
 
 fn refuse_if_leaving(node: &NodeInfo) -> Result<(), ApiError> {
@@ -89,13 +90,18 @@ fn refuse_if_leaving(node: &NodeInfo) -> Result<(), ApiError> {
 }
 
 /// Describes the effect of the change. `before` is the previous number of regions with replicas.
-fn changed(api: &Api, region: String, before: usize) -> ApiResult<RegionChanged> {
+fn changed(
+    api: &Api,
+    region: String,
+    before: usize,
+    arbiter: &ArbiterSetup,
+) -> ApiResult<RegionChanged> {
     let (view, role) = (
         api.metadata.view(),
         member_node(api, &region)?.target_role(),
     );
     let (mut tolerance, after) = (
-        tolerance(&view.nodes()?, &region, Some(role)),
+        tolerance(&view.nodes()?, &region, Some(role), arbiter),
         view.data_regions()?,
     );
     (tolerance.data_regions.before, tolerance.data_regions.after) = (before as u64, after as u64);

@@ -6,7 +6,7 @@ use std::io;
 
 use crate::api::admin::call::{Api, ApiError};
 use crate::api::admin::regions::node::{describe_drill, member_node};
-use crate::api::admin::regions::tolerance::tolerance_with_learner;
+use crate::api::admin::regions::tolerance::{ArbiterSetup, tolerance_with_learner};
 use crate::api::types::{Status, Tolerance};
 use crate::health::StatusInputs;
 use crate::model::topology::NodeId;
@@ -82,7 +82,9 @@ pub(super) async fn plan_removal(
             })
         })
     };
-    let mut tolerance = tolerance_with_learner(&nodes, name, None, inputs.ready_learner(name));
+    let arbiter = ArbiterSetup::of(inputs);
+    let mut tolerance =
+        tolerance_with_learner(&nodes, name, None, &arbiter, inputs.ready_learner(name));
     let failures = &mut tolerance.failure_tolerance;
     if !status.broken_links.is_empty() {
         failures.before = failures.before.min(status.failure_tolerance as u64);

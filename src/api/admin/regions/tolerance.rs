@@ -3,14 +3,52 @@
 //! A node's `target_role` is its role after any pending change, and `removing` is nonzero once its
 //! removal has started. Data regions are those that store blobs.
 
+use std::collections::BTreeMap;
+
 use crate::api::types::{FromTo, Tolerance};
+use crate::health::StatusInputs;
 use crate::model::topology::Role;
 use crate::state::query::NodeInfo;
 
+/// What the nodes report about the arbiter of two voters. The default is a cluster without one.
+#[derive(Default)]
+pub struct ArbiterSetup {
+    /// Whether the arbiter lets either of the present two voters fail.
+    is_ready: bool,
+    /// The setting of each region whose active node responds and has one.
+    locations: BTreeMap<String, String>,
+}
+
+impl ArbiterSetup {
+    pub fn of(inputs: &StatusInputs) -> ArbiterSetup {
+        let nodes = inputs.nodes.iter();
+        let active = nodes.filter(|node| node.target_role() != Role::Standby);
+        let locations = active.filter_map(|node| {
+            let location = &inputs.statuses.get(&node.id)?.arbiter.as_ref()?.location;
+            (!location.is_empty()).then(|| (node.region.to_string(), location.clone()))
+        });
+        ArbiterSetup {
+            is_ready: inputs.raft.has_arbiter && inputs.evaluate().failure_tolerance > 0,
+            locations: locations.collect(),
+        }
+    }
+
+    /// Returns whether the `voters` are two regions with the same setting.
+    fn is_shared_by(&self, voters: &[&str]) -> bool {
+        let location = |region: &str| self.locations.get(region);
+        matches!(*voters, [a, b] if location(a).is_some() && location(a) == location(b))
+    }
+}
+
 /// Returns the effect of giving region `name` this role, or of removing it if `role` is `None`.
 /// Pending membership changes are counted as complete.
-pub fn tolerance(nodes: &[NodeInfo], name: &str, role: Option<Role>) -> Tolerance {
-    tolerance_with_learner(nodes, name, role, None)
+pub fn tolerance(
+    nodes: &[NodeInfo],
+    name: &str,
+    role: Option<Role>,
+    arbiter: &ArbiterSetup,
+) -> Tolerance {
+    tolerance_with_learner(nodes, name, role, arbiter, None)
 }
 
 /// Like [`tolerance`]. If the change costs a voter, suggests promoting `learner` in its place.
@@ -18,6 +56,7 @@ pub fn tolerance_with_learner(
     nodes: &[NodeInfo],
     name: &str,
     role: Option<Role>,
+    arbiter: &ArbiterSetup,
     learner: Option<&str>,
 ) -> Tolerance {
     let is_changed = |node: &&NodeInfo| node.region.as_str() == name;
@@ -43,12 +82,26 @@ pub fn tolerance_with_learner(
         before: before(Role::stores_blobs) - remote().count() as u64,
         after: after(Role::stores_blobs) - remote().filter(remains).count() as u64,
     };
+    let others = nodes
+        .iter()
+        .filter(|node| !is_changed(node) && node.removing == 0 && node.target_role().votes());
+    let mut voters = Vec::from_iter(others.map(|node| node.region.as_str()));
+    voters.extend(role.is_some_and(Role::votes).then_some(name));
+    let had_arbiter = from == 2 && arbiter.is_ready;
+    // Every change of the voters removes the arbiter, and a new pair enrolls its own.
+    let has_arbiter = match from == to {
+        true => had_arbiter,
+        false => arbiter.is_shared_by(&voters),
+    };
     Tolerance {
         voters: from_to(from, to, |voters| voters),
         quorum: from_to(from, to, |voters| voters / 2 + 1),
-        failure_tolerance: from_to(from, to, tolerated_failures),
+        failure_tolerance: FromTo {
+            before: tolerated_failures(from + u64::from(had_arbiter)),
+            after: tolerated_failures(to + u64::from(has_arbiter)),
+        },
         data_regions,
-        warnings: warnings(name, from, to, data_regions, learner),
+        warnings: warnings(name, from, to, data_regions, has_arbiter, learner),
     }
 }
 
@@ -69,6 +122,7 @@ fn warnings(
     before: u64,
     after: u64,
     data_regions: FromTo,
+    has_arbiter: bool,
     learner: Option<&str>,
 ) -> Vec<String> {
     let mut warnings = Vec::new();
@@ -78,7 +132,13 @@ fn warnings(
         ));
     }
     let is_weakened = after < before && (after < 3 || after.is_multiple_of(2));
-    if let Some(learner) = learner.filter(|_| is_weakened) {
+    if after != before && has_arbiter {
+        warnings.push(
+            "both voters have `arbiter.store`, so they tolerate one failure once `roadstead status` \
+             shows the arbiter as ready; until then, pushes stop if either one fails"
+                .to_owned(),
+        );
+    } else if let Some(learner) = learner.filter(|_| is_weakened) {
         warnings.push(format!(
             "{after} voter(s) tolerate {} failure(s); to keep {before} voters, first run \
              `roadstead region promote {learner}`",
@@ -86,7 +146,8 @@ fn warnings(
         ));
     } else if after != before && after == 2 {
         warnings.push(
-            "with two voters, pushes stop if either one fails; add a third region or a witness soon"
+            "with two voters, pushes stop if either one fails; add a third region or a witness \
+             soon, or give both the same `arbiter.store`"
                 .to_owned(),
         );
     } else if after != before && after == 1 {
@@ -122,7 +183,7 @@ mod tests {
     fn warns_about_even_or_excess_voters() {
         let warned = |before, after| {
             let data_regions = FromTo { before, after };
-            warnings("r9", before, after, data_regions, None)
+            warnings("r9", before, after, data_regions, false, None)
         };
         assert!(warned(1, 2)[0].contains("two voters"));
         assert!(warned(1, 2)[1].contains("on-unmet"));
@@ -141,9 +202,9 @@ mod tests {
         let mut inputs = tests::three_regions(&[1, 2, 3, 4]);
         inputs.nodes = tests::voters(4);
         inputs.nodes[3].role = Role::Learner;
-        let removed = |inputs: &crate::health::StatusInputs, name| {
+        let removed = |inputs: &StatusInputs, name| {
             let learner = inputs.ready_learner(name);
-            tolerance_with_learner(&inputs.nodes, name, None, learner)
+            tolerance_with_learner(&inputs.nodes, name, None, &ArbiterSetup::default(), learner)
                 .warnings
                 .concat()
         };
@@ -158,18 +219,48 @@ mod tests {
         let mut nodes = tests::voters(4);
         nodes[3].removing = 7;
         nodes[2].wanted_role = Some(Role::Learner);
-        let removed = tolerance(&nodes, "r2", None);
+        let no_arbiter = ArbiterSetup::default();
+        let removed = tolerance(&nodes, "r2", None, &no_arbiter);
         let change = |before, after| FromTo { before, after };
         assert_eq!(
             (removed.voters, removed.data_regions),
             (change(2, 1), change(3, 2))
         );
-        let promoted = tolerance(&nodes, "r3", Some(Role::Voter));
+        let promoted = tolerance(&nodes, "r3", Some(Role::Voter), &no_arbiter);
         assert_eq!(
             (promoted.voters, promoted.failure_tolerance),
             (change(2, 3), change(0, 1))
         );
-        let new = tolerance(&nodes, "r5", Some(Role::Witness));
+        let new = tolerance(&nodes, "r5", Some(Role::Witness), &no_arbiter);
         assert_eq!((new.voters, new.data_regions), (change(2, 3), change(3, 3)));
+    }
+
+    #[test]
+    fn an_arbiter_counts_only_for_two_voters_that_share_it() {
+        let setup = |is_ready, stores: [&str; 2]| {
+            let locations = ["r1", "r2"].into_iter().zip(stores);
+            let locations = locations.map(|(region, store)| (region.to_owned(), store.to_owned()));
+            ArbiterSetup {
+                is_ready,
+                locations: locations.collect(),
+            }
+        };
+        let (same, different) = (["s3://a", "s3://a"], ["s3://a", "s3://b"]);
+        for (voters, name, role, arbiter, expected) in [
+            (3, "r3", None, setup(false, same), (1, 1)),
+            (3, "r3", Some(Role::Learner), setup(false, same), (1, 1)),
+            (3, "r3", None, setup(false, different), (1, 0)),
+            (3, "r2", None, setup(false, same), (1, 0)),
+            (2, "r3", Some(Role::Voter), setup(true, same), (1, 1)),
+            (2, "r3", Some(Role::Learner), setup(true, same), (1, 1)),
+            (2, "r3", Some(Role::Learner), setup(false, same), (0, 0)),
+            (2, "r2", None, setup(true, same), (1, 0)),
+        ] {
+            let found = tolerance(&tests::voters(voters), name, role, &arbiter).failure_tolerance;
+            let case = format!("{voters} voters, {name} as {role:?}");
+            assert_eq!((found.before, found.after), expected, "{case}");
+        }
+        let removed = tolerance(&tests::voters(3), "r3", None, &setup(false, same));
+        assert!(removed.warnings[0].contains("shows the arbiter as ready"));
     }
 }
