@@ -85,6 +85,8 @@ pub struct StatusInputs {
     pub weak_signers: Vec<String>,
     pub frozen: Vec<String>,
     pub has_safe_defaults: bool,
+    /// Whether the cluster version allows an arbiter.
+    pub supports_arbiter: bool,
     /// The conditions that follow from the replicated state alone.
     pub stored_conditions: Vec<Condition>,
     /// The prefixes that are close to a quota, with their utilization in percent.
@@ -184,6 +186,15 @@ impl StatusInputs {
         self.leader().is_some() && self.raft.writable
     }
 
+    /// Returns whether the working voters other than `lost` have a quorum, with the arbiter's vote if
+    /// they would get it. Unlike [`Self::keeps_quorum`], this ignores links and storage.
+    pub fn has_quorum_without(&self, lost: &BTreeSet<NodeId>) -> bool {
+        let voters = self.raft.voters.iter().copied();
+        let mut remaining = voters.filter(|id| self.is_working(*id) && !lost.contains(id));
+        remaining.clone().count() > self.raft.voters.len() / 2
+            || remaining.any(|id| self.arbiter_votes_for(id))
+    }
+
     /// Returns whether the node `from` reports that it cannot reach `to`, even through a relay.
     pub(super) fn lacks_route(&self, from: NodeId, to: NodeId) -> bool {
         let health = self.statuses.get(&from).and_then(|it| it.health.as_ref());
@@ -220,7 +231,9 @@ impl StatusInputs {
         let leader = self.raft.leader.filter(is_live);
         // Raft notices a lost quorum only some seconds after the leader's own requests fail.
         let (reachable, needed) = self.voter_counts();
-        let leads_minority = leader == Some(self.local_id) && reachable < needed;
+        let arbiter = self.arbiter_of(self.local_id);
+        let is_alone = arbiter.is_some_and(|report| report.is_alone);
+        let leads_minority = leader == Some(self.local_id) && reachable < needed && !is_alone;
         leader.filter(|_| !leads_minority)
     }
 
@@ -259,10 +272,13 @@ impl StatusInputs {
 
     /// Returns the working nodes that vote or accept replicas.
     pub(super) fn live_nodes(&self, regions: &[Region], voters: &[NodeId]) -> Vec<LiveNode> {
+        // Every change of the voters removes the arbiter.
+        let keeps_arbiter = BTreeSet::from_iter(voters) == BTreeSet::from_iter(&self.raft.voters);
         let is_live = |node: &&NodeInfo| self.is_working(node.id);
         let live = self.nodes.iter().filter(is_live).map(|node| LiveNode {
             id: node.id,
             votes: voters.contains(&node.id),
+            has_arbiter_vote: keeps_arbiter && self.arbiter_votes_for(node.id),
             accepts_replicas: node.keeps_blobs()
                 && !node.draining
                 && !object_storage::blocks_pushes(regions, node),
@@ -296,7 +312,8 @@ impl StatusInputs {
         running.filter(|it| it.region == region && !is_serving(it))
     }
 
-    /// Returns the number of voters that responded, and the number that a quorum requires.
+    /// Returns the number of voters that responded, and the number that a quorum requires without
+    /// the arbiter.
     pub(super) fn voter_counts(&self) -> (usize, usize) {
         let voters = &self.raft.voters;
         let reachable = voters.iter().filter(|id| self.statuses.contains_key(id));

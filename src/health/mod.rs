@@ -6,6 +6,7 @@
 //! that one list. `outage` computes what a further failure would stop.
 
 mod addresses;
+mod arbiter;
 mod backlogs;
 mod catching_up;
 mod checks;

@@ -71,8 +71,9 @@ impl StatusInputs {
     /// Describes the lack of a quorum after `change`. The state machine itself refuses to lose the last voter.
     pub fn quorum_lost_by(&self, change: &Outage) -> Option<String> {
         let (voters, live) = self.live_during(&self.regions(), change);
+        let has_arbiter_vote = live.iter().any(|node| node.has_arbiter_vote);
         let (live, needed) = (live.iter().filter(|it| it.votes).count(), voters / 2 + 1);
-        (voters > 0 && live < needed).then(|| {
+        (voters > 0 && live < needed && !has_arbiter_vote).then(|| {
             format!(
                 "pushes would stop: only {live} of {voters} voters would be reachable and have \
                  working disks after this change, and a quorum requires {needed}"
@@ -141,7 +142,8 @@ impl StatusInputs {
             .collect()
     }
 
-    /// Returns whether a connected majority of the voters and a data region remain during `outage`.
+    /// Returns whether a connected quorum and a data region remain during `outage`. The arbiter counts
+    /// for a voter that would get its vote.
     pub fn keeps_quorum(&self, regions: &[Region], outage: &Outage) -> bool {
         let (voters, live) = self.live_during(regions, outage);
         tolerance::accepts_pushes(voters, &live, &links::broken_pairs(&self.statuses))

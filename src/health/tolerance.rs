@@ -9,6 +9,8 @@ use crate::model::topology::NodeId;
 pub(super) struct LiveNode {
     pub id: NodeId,
     pub votes: bool,
+    /// Whether the arbiter would let this voter continue without the other one.
+    pub has_arbiter_vote: bool,
     pub accepts_replicas: bool,
 }
 
@@ -29,8 +31,11 @@ pub(super) fn with_links(
 ) -> usize {
     let live_voters = live.iter().filter(|node| node.votes).count();
     let data_regions = live.iter().filter(|node| node.accepts_replicas).count();
-    let limit = failure_tolerance(voters, live_voters, data_regions);
-    if broken.is_empty() {
+    let has_arbiter = live.iter().any(|node| node.has_arbiter_vote);
+    let arbiters = usize::from(has_arbiter);
+    let limit = failure_tolerance(voters + arbiters, live_voters + arbiters, data_regions);
+    // An arbiter may vote for only one of the two, so it matters which node fails.
+    if broken.is_empty() && !has_arbiter {
         return limit;
     }
     let works = |nodes: &[LiveNode]| accepts_pushes(voters, nodes, broken);
@@ -38,7 +43,8 @@ pub(super) fn with_links(
     tolerated.count()
 }
 
-/// Returns whether a connected group of `nodes` has a majority of the `voters` and a data region.
+/// Returns whether a connected group of `nodes` has a data region, and a majority of the `voters`
+/// or the vote of the arbiter.
 pub(super) fn accepts_pushes(
     voters: usize,
     nodes: &[LiveNode],
@@ -48,7 +54,8 @@ pub(super) fn accepts_pushes(
         .iter()
         .any(|ids| {
             let mut group = nodes.iter().filter(|node| ids.contains(&node.id));
-            group.clone().filter(|node| node.votes).count() > voters / 2
+            let has_majority = group.clone().filter(|node| node.votes).count() > voters / 2;
+            (has_majority || group.clone().any(|node| node.has_arbiter_vote))
                 && group.any(|node| node.accepts_replicas)
         })
 }
@@ -93,6 +100,7 @@ mod tests {
         let node = |id| LiveNode {
             id: NodeId(id),
             votes: true,
+            has_arbiter_vote: false,
             accepts_replicas: true,
         };
         let live: Vec<LiveNode> = (1..=voters).map(node).collect();

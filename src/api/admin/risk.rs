@@ -88,6 +88,7 @@ async fn show(State(api): State<Api>, query: QueryParams<RiskQuery>) -> ApiResul
             let impact = Impact {
                 incomplete_images: BTreeMap::new(),
                 awaited: None,
+                arbiter: None,
                 unpullable_tags: risk.tags.into_iter().collect(),
                 truncated: risk.truncated,
                 unpullable_in_use: Some(in_use).filter(|found| found.count > 0),
@@ -97,6 +98,7 @@ async fn show(State(api): State<Api>, query: QueryParams<RiskQuery>) -> ApiResul
         }
         let mut impacts = impacts.into_iter();
         let (mut now, ..) = impacts.next().unwrap_or_default();
+        now.arbiter = inputs.arbiter_report(&described);
         let lost = metadata.lost_blobs(usize::MAX)?;
         now.incomplete_images = view.images_with(&lost.needed, MAX_TAGS)?;
         let images = view.images_with(&lost.awaited, MAX_TAGS)?;

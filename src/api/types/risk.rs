@@ -6,7 +6,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::api::types::in_use::UnpullableInUse;
-use crate::health::types::Blocked;
+use crate::health::types::{ArbiterReport, Blocked};
 
 /// The impact of losing a region. Response of `GET /api/v1/risk?lose=REGION`.
 /// Without `lose`, each region is evaluated separately.
@@ -55,6 +55,9 @@ pub(crate) struct Impact {
     /// The images that no member has whole, but that are not lost yet. Only under `now`, and absent if there are none.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub awaited: Option<AwaitedImages>,
+    /// The arbiter, as in the status. Only under `now`, and absent without one.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub arbiter: Option<ArbiterReport>,
     /// Images, as `REPOSITORY:TAG`, that need a blob that no working region stores or caches.
     pub unpullable_tags: Vec<String>,
     /// Whether `unpullable_tags` may be incomplete.

@@ -214,6 +214,9 @@ fn render(risk: &Risk) -> String {
         .filter_map(|region| region.staleness_ms)
         .max();
     text += &format!("\n{hint}\n");
+    if let Some(arbiter) = now.and_then(|now| now.arbiter.as_ref()) {
+        text += &format!("arbiter: {arbiter}\n");
+    }
     text.extend(now.map(|now| render_impact("now", now, usize::MAX)));
     for loss in regions {
         let mut blocked = loss.blocked.clone();
@@ -274,6 +277,15 @@ mod tests {
             text.ends_with("pulled now\n  a/b:v1\nwarning: pushes to eu fail now\n"),
             "{text}"
         );
+    }
+
+    #[test]
+    fn names_the_holder_of_the_arbiter() {
+        let arbiter = json!({"location": null, "state": "held", "holder": "r2", "problem": null});
+        let now = json!({"unpullable_tags": [], "truncated": false, "arbiter": arbiter});
+        let report = json!({"regions": [region("r1", &[])], "now": now});
+        let text = render(&serde_json::from_value(report).unwrap());
+        assert!(text.contains("\narbiter: held by r2; "), "{text}");
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::api::admin::sample_status;
-use crate::api::types::{Region, State, Status, StatusReport};
+use crate::api::types::{ArbiterReport, ArbiterState, Region, State, Status, StatusReport};
 use crate::model::service::Availability;
 use crate::model::topology::Role;
 
@@ -13,6 +13,7 @@ pub(super) fn report(status: &Status) -> StatusReport {
         region: None,
         under_replicated_since_index: None,
         tolerance_caveats: Vec::new(),
+        arbiter: None,
         metadata_logs: Vec::new(),
         remote_regions: BTreeMap::new(),
         rollouts: Vec::new(),
@@ -27,6 +28,16 @@ pub(super) fn report(status: &Status) -> StatusReport {
         conditions: None,
         serving: BTreeMap::new(),
         expiries: Vec::new(),
+    }
+}
+
+pub(super) fn arbiter(state: ArbiterState) -> ArbiterReport {
+    ArbiterReport {
+        location: Some("s3://third/site".to_owned()),
+        state,
+        holder: (state == ArbiterState::Held).then(|| "r1".to_owned()),
+        problem: None,
+        blocked_pushes: Default::default(),
     }
 }
 

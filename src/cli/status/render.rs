@@ -84,6 +84,9 @@ pub(super) fn render_report(report: &StatusReport) -> String {
     if !(has_no_issues && status.repair.is_none() && scrubs.is_none()) {
         text.push('\n');
     }
+    if let Some(arbiter) = &report.arbiter {
+        text.push_str(&format!("arbiter: {arbiter}\n"));
+    }
     text.push_str(&render_last_backups(status));
     text.push_str(&render_last_drills(
         &report.last_drills,
@@ -338,6 +341,17 @@ mod tests {
         assert!(summary_line(&report(&elsewhere)).ends_with("leader r1  preferred r2"));
         elsewhere.leader = Some("r2".to_owned());
         assert!(summary_line(&report(&elsewhere)).ends_with("leader r2"));
+    }
+
+    #[test]
+    fn shows_the_holder_of_the_arbiter() {
+        let mut report = report(&status(true));
+        assert!(!render_report(&report).contains("arbiter"));
+        let held = crate::api::types::ArbiterState::Held;
+        report.arbiter = Some(crate::cli::status::fixtures::arbiter(held));
+        let text = render_report(&report);
+        let line = "\narbiter: held by r1 (s3://third/site); the other region cannot take over\n";
+        assert!(text.contains(line), "{text}");
     }
 
     #[test]

@@ -11,7 +11,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::api::endpoints::GetStatus;
-use crate::api::types::{Region, State, Status, StatusReport};
+use crate::api::types::{ArbiterState, Region, State, Status, StatusReport};
 use crate::cli::connection::Connection;
 use crate::cli::output;
 use crate::cli::output::Format;
@@ -92,6 +92,11 @@ pub(super) async fn wait_healthy(
             ),
             "replication is in progress; wait again with a longer `--timeout`",
         )
+    } else if status.healthy && awaits_arbiter(&report) {
+        Failure::other(
+            format!("timed out after {timeout:?}, because the arbiter is not ready"),
+            "check the logs of both regions, and wait again with a longer `--timeout`",
+        )
     } else if status.healthy {
         Failure::other(
             format!(
@@ -167,7 +172,14 @@ impl Wait {
         self.is_settled(report)
             && self.is_replicated(report)
             && self.fills.describe(report).is_none()
+            && !awaits_arbiter(report)
     }
+}
+
+/// Returns whether the arbiter is expected to become ready by itself. An unusable one is only a warning.
+fn awaits_arbiter(report: &StatusReport) -> bool {
+    let state = report.arbiter.as_ref().map(|arbiter| arbiter.state);
+    matches!(state, Some(ArbiterState::Pending | ArbiterState::Held))
 }
 
 /// The new regions that a wait has seen in their first fill, and that have not reported its end.
@@ -237,7 +249,7 @@ async fn fetch_status(client: &Client, deadline: Instant) -> Result<StatusReport
 mod tests {
     use super::*;
     use crate::api::types::FirstFill;
-    use crate::cli::status::fixtures::{region, report, status};
+    use crate::cli::status::fixtures::{arbiter, region, report, status};
     use crate::cli::status::render::state;
 
     /// Returns the report of a healthy cluster at log `index`, with blobs that are under-replicated.
@@ -291,6 +303,21 @@ mod tests {
             assert!(!ends(&mut wait, &first), "{case}");
             assert!(!ends(&mut wait, &report_at(20, Some(15))), "{case}");
             assert!(ends(&mut wait, &report_at(30, Some(25))), "{case}");
+        }
+    }
+
+    #[test]
+    fn awaits_an_arbiter_that_can_become_ready() {
+        for (arbiter_state, is_over) in [
+            (ArbiterState::Pending, false),
+            (ArbiterState::Held, false),
+            (ArbiterState::Ready, true),
+            (ArbiterState::Unusable, true),
+            (ArbiterState::Unused, true),
+        ] {
+            let mut report = report_at(10, Some(11));
+            report.arbiter = Some(arbiter(arbiter_state));
+            assert_eq!(ends(&mut Wait::new(None), &report), is_over);
         }
     }
 

@@ -14,6 +14,7 @@ impl StatusInputs {
             all.extend(self.node_conditions(node));
         }
         self.check_quorum(&mut all);
+        self.check_arbiter(&mut all);
         self.check_members(regions, &mut all);
         self.check_first_fills(&mut all);
         self.check_declared(&mut all);

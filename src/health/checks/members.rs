@@ -213,7 +213,9 @@ impl StatusInputs {
         };
         let (voters, learners) = (names(true), names(false));
         let regions = voters.union(&learners).count();
-        if regions < MIN_TOLERANT_VOTERS || voters.len() >= MIN_TOLERANT_VOTERS {
+        // An arbiter that does not work has a condition of its own.
+        let votes = voters.len() + usize::from(self.uses_arbiter());
+        if regions < MIN_TOLERANT_VOTERS || votes >= MIN_TOLERANT_VOTERS {
             return None;
         }
         let remedy = match self.ready_learner("") {

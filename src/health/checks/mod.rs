@@ -3,6 +3,7 @@
 //! A broken guarantee is a failure. A condition that is expected to clear by itself, or that will
 //! break a guarantee only later, is a warning.
 
+mod arbiter;
 mod behind;
 mod buckets;
 mod certificates;

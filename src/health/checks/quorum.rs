@@ -84,6 +84,12 @@ impl StatusInputs {
                  (`peer.advertise`)",
                 self.peer_address
             ))
+        } else if self.raft.has_arbiter && reachable == 1 {
+            // `check_arbiter` says why, unless the failover is still in progress.
+            codes::NO_QUORUM.of_cluster(format!(
+                "no leader: this node can reach 1 of 2 voters, which has not taken over with the \
+                 arbiter's vote; {effect}"
+            ))
         } else if reachable < needed {
             codes::NO_QUORUM.of_cluster(format!(
                 "no leader: this node can reach {reachable} of {} voters, but a quorum requires \

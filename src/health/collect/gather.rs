@@ -12,11 +12,12 @@ use crate::health::collect::sources::Sources;
 use crate::health::drills::DrillHistory;
 use crate::health::inputs::StatusInputs;
 use crate::health::round_trips::RoundTrips;
-use crate::health::types::{PendingJoin, StateHash, StatusReport};
+use crate::health::types::{ArbiterState, PendingJoin, StateHash, StatusReport};
 use crate::health::verdict::Verdict;
 use crate::health::{logs, object_storage};
 use crate::jobs::replication::monitored_transfers;
 use crate::model::topology::NodeId;
+use crate::state::machine::version::VERSION_WITH_ARBITER;
 use crate::state::query::NodeInfo;
 use crate::util::disk_io::may_block;
 
@@ -38,6 +39,7 @@ pub(crate) async fn report(sources: &Sources, is_for_admin: bool) -> io::Result<
         conditions: Some(inputs.visible(&conditions).cloned().collect()),
         expiries: inputs.all_expiries(),
         tolerance_caveats: inputs.tolerance_caveats(&status),
+        arbiter: inputs.arbiter_report(&status.regions),
         last_drills: inputs.drills.last_of(&status.regions),
         refused_drills: inputs.drills.refusals_of(&status.regions),
         under_replicated_since_index: under_replicated_since(sources, &inputs)?,
@@ -137,7 +139,7 @@ pub(super) async fn observe(
     let lost = may_block(|| sources.metadata.lost_blobs(LOST_BLOB_PAGES))?;
     let consumers = view.consumers(now_ms)?;
     let waiting_nodes = sources.metadata.findings().latest().waiting.by_region();
-    Ok(StatusInputs {
+    let inputs = StatusInputs {
         lost_blobs: lost.needed.len(),
         awaited_blobs: lost.awaited.len(),
         returning: lost.returning.clone(),
@@ -184,6 +186,7 @@ pub(super) async fn observe(
             .collect(),
         frozen: view.frozen_prefixes()?,
         has_safe_defaults: view.has_safe_defaults()?,
+        supports_arbiter: view.supports(VERSION_WITH_ARBITER)?,
         stored_conditions: crate::health::stored::conditions(&view)?,
         nearly_full_quotas: view.nearly_full()?,
         unfetched_images: sources.metadata.metrics().running_images_unfetched.get() as usize,
@@ -225,7 +228,13 @@ pub(super) async fn observe(
             .iter()
             .map(|(id, own)| (*id, own.conditions.clone()))
             .collect(),
-    })
+    };
+    // A peer's digest does not show that the arbiter has become ready.
+    let is_settled = |state| matches!(state, ArbiterState::Ready | ArbiterState::Unused);
+    if !inputs.arbiter_state().is_none_or(is_settled) {
+        known.forget();
+    }
+    Ok(inputs)
 }
 
 /// Adds the Raft members that have no node record in the local state yet.

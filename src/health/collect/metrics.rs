@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::consensus::Metadata;
 use crate::health::inputs::StatusInputs;
+use crate::health::types::ArbiterState;
 use crate::health::verdict::Verdict;
 use crate::model::conditions::{Severity, codes};
 use crate::model::expiry::ExpiryKind;
@@ -41,6 +42,21 @@ impl Exporter {
         self.export_conditions(inputs, verdict);
         self.export_figures(inputs, verdict);
         self.export_shares(verdict);
+        self.export_arbiter(inputs);
+    }
+
+    /// Exports the state of the arbiter. A cluster without one has no series.
+    fn export_arbiter(&self, inputs: &StatusInputs) {
+        let metrics = self.metadata.metrics();
+        let Some(current) = inputs.arbiter_state() else {
+            metrics.arbiter_state.clear();
+            return;
+        };
+        for state in ArbiterState::ALL {
+            let labels = [("state", state.as_str())];
+            let gauge = metrics.arbiter_state.get_or_create(&labels);
+            gauge.set(i64::from(state == current));
+        }
     }
 
     /// Exports the share and the lag of each region. An unknown value has no series.

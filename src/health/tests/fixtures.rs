@@ -9,7 +9,8 @@ use crate::health::statuses::NodeStatuses;
 use crate::health::types::{StateHash, Status};
 use crate::model::policy::{CopyRules, Regions, ReplicaRequirements};
 use crate::model::proto::peer::v1::{
-    Health, NodeStatusResponse, RoundTrip, StorageHealth, StoreOperationStatus, StoreStatus,
+    ArbiterState, ArbiterStatus, Health, NodeStatusResponse, RoundTrip, StorageHealth,
+    StoreOperationStatus, StoreStatus,
 };
 use crate::model::topology::{NodeId, Role};
 use crate::state::query::{AckPolicy, NodeInfo, Placement};
@@ -115,6 +116,7 @@ pub fn three_regions(reachable: &[u64]) -> StatusInputs {
         weak_signers: Vec::new(),
         frozen: Vec::new(),
         has_safe_defaults: true,
+        supports_arbiter: true,
         stored_conditions: Vec::new(),
         unfetched_images: 0,
         missing_upstreams: Vec::new(),
@@ -161,6 +163,49 @@ pub fn with_learner(reachable: &[u64]) -> StatusInputs {
         .data_regions
         .insert("r4".parse().unwrap());
     inputs
+}
+
+/// Returns r2's view of two voters with a released arbiter and `on-unmet=accept`, which r1 leads.
+pub fn with_arbiter(reachable: &[u64]) -> StatusInputs {
+    let mut inputs = three_regions(reachable);
+    inputs.nodes.truncate(2);
+    inputs.raft.voters.truncate(2);
+    inputs.raft.progress.clear();
+    inputs.raft.has_arbiter = true;
+    inputs.placements = vec![placement(&[1, 2], 9, 900)];
+    inputs.placement_rules.data_regions = voters(2).into_iter().map(|node| node.region).collect();
+    inputs.policies[0].required = 1;
+    for status in inputs.statuses.values_mut() {
+        status.arbiter = Some(ArbiterStatus {
+            location: "s3://third/site".to_owned(),
+            object: 7,
+            state: ArbiterState::Usable.into(),
+            counter: Some(4),
+            is_boot_applied: true,
+            ..ArbiterStatus::default()
+        });
+    }
+    inputs
+}
+
+pub fn arbiter_of(inputs: &mut StatusInputs, node: u64) -> &mut ArbiterStatus {
+    let status = inputs.statuses.entry(NodeId(node)).or_default();
+    status.arbiter.get_or_insert_default()
+}
+
+/// Lets `node` report a newer record, in which `holder` holds the arbiter.
+pub fn hold_arbiter(inputs: &mut StatusInputs, node: u64, holder: u64) {
+    let report = arbiter_of(inputs, node);
+    report.counter = Some(5);
+    report.holder = holder;
+    report.is_alone = node == holder;
+}
+
+/// Lets `node` report that the arbiter's store denies its requests.
+pub fn lose_arbiter(inputs: &mut StatusInputs, node: u64) {
+    let report = arbiter_of(inputs, node);
+    report.set_state(ArbiterState::Unreachable);
+    report.problem = "a request to the store failed: role/registry is not authorized".to_owned();
 }
 
 #[track_caller]

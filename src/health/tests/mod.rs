@@ -1,5 +1,6 @@
 //! Tests of the cluster status.
 
+mod arbiter;
 mod conditions;
 mod fixtures;
 mod health;

@@ -208,6 +208,35 @@ const FAULTS: &[(&str, Fault)] = &[
         it.nodes[2].role = Role::Learner;
         it.raft.voters.truncate(2);
     }),
+    ("the arbiter is ready", |it| *it = with_arbiter(&[1, 2])),
+    ("the arbiter is unreachable", |it| {
+        *it = with_arbiter(&[1, 2]);
+        lose_arbiter(it, 1);
+    }),
+    ("only one voter has an arbiter", |it| {
+        *it = with_arbiter(&[1, 2]);
+        it.raft.has_arbiter = false;
+        arbiter_of(it, 2).object = 0;
+        status_of(it, 1).arbiter = None;
+    }),
+    ("the arbiter cannot be replaced", |it| {
+        *it = with_arbiter(&[1, 2]);
+        arbiter_of(it, 1).set_state(pb::ArbiterState::Missing);
+        arbiter_of(it, 1).enrollment_problem = "the leader cannot create the object".to_owned();
+    }),
+    ("the arbiter awaits the end of an upgrade", |it| {
+        *it = with_arbiter(&[1, 2]);
+        (it.raft.has_arbiter, it.supports_arbiter) = (false, false);
+    }),
+    ("this region holds the arbiter", |it| {
+        *it = with_arbiter(&[2]);
+        it.raft.leader = Some(NodeId(2));
+        hold_arbiter(it, 2, 2);
+    }),
+    ("a lost region holds the arbiter", |it| {
+        *it = with_arbiter(&[2]);
+        hold_arbiter(it, 2, 1);
+    }),
     ("a witness and one data region", |it| {
         it.nodes[0].role = Role::Witness;
         stop(it, &[3]);

@@ -6,6 +6,7 @@ use std::fmt;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::health::types::arbiter::ArbiterReport;
 use crate::model::conditions::{Code, Condition};
 use crate::model::expiry::Expiry;
 use crate::model::rollout::Rollout;
@@ -418,6 +419,9 @@ pub(crate) struct StatusReport {
     /// The limits of `failure_tolerance`, such as the prefixes whose pushes can stop.
     #[serde(default)]
     pub tolerance_caveats: Vec<String>,
+    /// Absent if the cluster has no arbiter, and no responding node has the setting.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub arbiter: Option<ArbiterReport>,
     /// The Raft log index at which the oldest under-replicated blob was added to the registry. Absent if no blob is
     /// under-replicated, or if the responding node does not know that index.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -58,6 +58,13 @@ codes! {
          the quorum, see `roadstead recover --help`.",
         "operate/troubleshooting.md#pushes-fail-with-503",
     );
+    ARBITER_CANNOT_DECIDE = Code::failure("arbiter_cannot_decide").described(
+        "One of two voters is unreachable, and the other may not take over. It may lack the latest \
+         writes, has restarted, or cannot use the arbiter.",
+        "Bring the other region back, or restore access to the arbiter's store. If that region is \
+         permanently lost, see `roadstead recover --help`.",
+        "install/two-regions.md#when-the-arbiter-cannot-decide",
+    );
     LEADER_UNKNOWN = Code::failure("leader_unknown").with_cause("quorum", Yes, No).described(
         "The responding node cannot follow the leader, because its metadata volume is stalled.",
         "Push to another region, and request the status there. Then check the disk of this \
@@ -318,6 +325,38 @@ codes! {
          voter would stop all pushes.",
         "Promote a learner with `roadstead region promote`, or add a witness.",
         "operate/regions.md",
+    );
+    ARBITER_MISMATCH = Code::warning("arbiter_mismatch").described(
+        "Only one of the two voters has an arbiter in its configuration, or they name different \
+         stores. The loss of a region can stop all pushes.",
+        "Give `arbiter.store` the same value in both regions, and restart one region at a time.",
+        "install/two-regions.md#set-up-an-arbiter",
+    );
+    ARBITER_UNUSABLE = Code::warning("arbiter_unusable").described(
+        "A voter cannot reach the arbiter's store, the store ignores conditional writes, or the \
+         object is missing or damaged. This stops nothing while both regions work, but that voter \
+         cannot continue alone.",
+        "Check the store's credentials, permissions and network, and that it enforces conditional \
+         writes. The leader replaces a missing or damaged object while both regions work.",
+        "install/two-regions.md#check-the-arbiter",
+    );
+    ARBITER_ENROLLMENT_FAILING = Code::warning("arbiter_enrollment_failing").described(
+        "The leader has failed to add, replace or remove the arbiter's object, and keeps trying.",
+        "Run `roadstead status` as an administrator to see the error. Check that both regions can \
+         read and write the same store.",
+        "install/two-regions.md#check-the-arbiter",
+    );
+    ARBITER_AWAITS_FINALIZE = Code::warning("arbiter_awaits_finalize").described(
+        "An arbiter is configured, but the cluster version does not allow one yet.",
+        "Upgrade every node, and run `roadstead upgrade finalize`.",
+        "install/two-regions.md#set-up-an-arbiter",
+    );
+    ARBITER_HELD = Code::warning("arbiter_held").described(
+        "One of two voters holds the arbiter, and may have writes that the other lacks. The other \
+         region cannot take over.",
+        "Bring the other region back, and keep the holder running. The holder releases the arbiter \
+         when the other region has caught up.",
+        "install/two-regions.md#when-a-region-fails",
     );
     NEW_CONNECTIONS_FAIL = Code::warning("new_connections_fail")
     .with_cause("new_connections", Yes, Yes)

@@ -391,6 +391,7 @@ metrics! {
     credentials_rejected: Counter = "Number of client requests that failed with a credential that recently worked";
     condition: Family<[(&'static str, String); 2], Gauge> = "Number of conditions with this code and severity that concern this node or the whole cluster";
     failure_tolerance: Gauge = "Number of regions that can fail while the rest keep a quorum and can serve every image";
+    arbiter_state: Family<[(&'static str, &'static str); 1], Gauge> = "Whether the arbiter of a cluster with two voters is in this state";
     regions: Family<[(&'static str, String); 1], Gauge> = "Number of regions in the cluster, as seen from this node's region";
     background_failures: Family<Route, Counter> = "Number of requests by replication rules that failed with a 5xx response, by route";
     drill_active: Gauge = "Whether a drill simulates a fault on this node";
