@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { describeRegion } from '../../src/api/console/app/region-state.js';
+import { describeArbiter, describeRegion } from '../../src/api/console/app/region-state.js';
 import { addCondition, healthyStatus, shareOf } from './statuses.mjs';
 
 const set = fields => (_, region) => Object.assign(region, fields);
@@ -71,3 +71,10 @@ for (const [name, [expected, ...changes]] of Object.entries(CASES)) {
     assert.equal(`${level}: ${[...problems, ...replication].join(', ')}`, expected);
   });
 }
+
+test('only a ready arbiter without blocked prefixes promises that pushes continue', () => {
+  assert.match(describeArbiter({ state: 'ready' }), /Pushes continue/);
+  assert.match(describeArbiter({ state: 'ready', blocked_pushes: ['*'] }), /pushes to \* would stop/);
+  assert.match(describeArbiter({ state: 'held', holder: 'b' }), /^b holds the arbiter/);
+  for (const state of ['unusable', 'pending']) assert.match(describeArbiter({ state }), /Pushes can stop/);
+});

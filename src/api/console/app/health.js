@@ -3,7 +3,7 @@
 import { html } from './vendor/preact-htm.js';
 import { availability } from './attention.js';
 import { clusterLevel, conditionLevel, stopsRequests } from './levels.js';
-import { describeRegion } from './region-state.js';
+import { describeArbiter, describeRegion } from './region-state.js';
 import { LevelTag } from './symbols.js';
 import { withCode } from './ui.js';
 import { bytes, counted, duration, list } from './words.js';
@@ -45,6 +45,7 @@ function Details({ status }) {
     : 'cannot currently tolerate a region failure';
   const ordered = conditions.toSorted((a, b) => Number(stopsRequests(b)) - Number(stopsRequests(a)));
   return html`<p><strong>${availability(status)}</strong> ${exceptions(status)}${counted(regions.length, 'region')}, ${leadership}. The cluster ${tolerates}.</p>
+    ${status.arbiter && html`<p>${describeArbiter(status.arbiter)}</p>`}
     ${ordered.length > 0 && html`<ul class="conditions" aria-label="Conditions">${ordered.map(condition => html`
       <li><${LevelTag} level=${conditionLevel(condition)} /> <span>${withCode(condition.message)}</span></li>`)}</ul>`}
     ${repair && html`<p>Replicating: ${counted(repair.blobs_left, 'blob')}, ${bytes(repair.bytes_left)},

@@ -215,3 +215,17 @@ export function describeRegion(region, status) {
   const level = WORST_FIRST.find(it => [...problems, ...replication].some(fact => fact.level === it)) ?? 'unknown';
   return { level, problems: problems.map(({ text }) => text), replication: [...replication.map(({ text }) => text), ...describeBacklog(region, status)] };
 }
+
+/**
+ * Describes the arbiter of two regions, and what the loss of a region would do to pushes.
+ * @param {NonNullable<Status['arbiter']>} arbiter
+ */
+export function describeArbiter({ state, holder, blocked_pushes: blocked = [] }) {
+  if (state === 'ready') {
+    return blocked.length ? `The arbiter is ready, but pushes to ${blocked.join(', ')} would stop if a region failed. The policy on-unmet=accept allows them with one replica.`
+      : 'The arbiter is ready. Pushes continue if either region fails.';
+  }
+  if (state === 'held') return `${holder} holds the arbiter, so the other region cannot take over.`;
+  if (state === 'unused') return 'The arbiter is unused. It needs exactly two voters that have the setting.';
+  return `The arbiter is ${state === 'pending' ? 'not ready yet' : state}${holder ? `, and was last held by ${holder}` : ''}. Pushes can stop if a region fails.`;
+}

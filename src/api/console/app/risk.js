@@ -4,6 +4,7 @@ import { html, useState } from './vendor/preact-htm.js';
 import { useLive } from './api.js';
 import { Impact } from './impact.js';
 import { FailoverPaths, InUseAtRisk } from './in-use.js';
+import { describeArbiter } from './region-state.js';
 import { Answer, Command } from './ui.js';
 import { bytes, counted, duration, list, sh } from './words.js';
 
@@ -43,7 +44,8 @@ export default function RiskPage({ status, rest }) {
       const worst = [...regions].sort((a, b) => b.unpullable_tags.length - a.unpullable_tags.length)[0];
       const of = regions.find(region => region.lose === chosen) ?? worst;
       if (!of) return html`<p>No region stores images.</p>`;
-      return html`<${Impact} when="now" of=${now} /><fieldset class="choice"><legend>Impact of losing a region</legend>${regions.map(region => html`
+      return html`${now?.arbiter && html`<p>${describeArbiter(now.arbiter)}</p>`}
+        <${Impact} when="now" of=${now} /><fieldset class="choice"><legend>Impact of losing a region</legend>${regions.map(region => html`
         <label><input type="radio" name="region" checked=${region === of} onChange=${() => choose(region.lose)} />
           <strong>${region.lose}</strong> <span>${region.truncated ? 'more than ' : ''}${counted(region.unpullable_tags.length, 'tag')} at risk</span></label>`)}</fieldset>
         <${Loss} of=${of} /><${Impact} when="without ${of.lose}" of=${{ ...of, unpullable_tags: [], unpullable_in_use: null }} />
