@@ -87,7 +87,7 @@ impl StatusInputs {
         } else if self.raft.has_arbiter && reachable == 1 {
             // `check_arbiter` says why, unless the failover is still in progress.
             codes::NO_QUORUM.of_cluster(format!(
-                "no leader: this node can reach 1 of 2 voters, which has not taken over with the \
+                "no leader: this node can reach 1 of 2 voters, and that voter does not have the \
                  arbiter's vote; {effect}"
             ))
         } else if reachable < needed {
