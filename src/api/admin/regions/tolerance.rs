@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::api::types::{FromTo, Tolerance};
+use crate::api::types::{ArbiterState, FromTo, Tolerance};
 use crate::health::StatusInputs;
 use crate::model::topology::Role;
 use crate::state::query::NodeInfo;
@@ -28,7 +28,7 @@ impl ArbiterSetup {
             (!location.is_empty()).then(|| (node.region.to_string(), location.clone()))
         });
         ArbiterSetup {
-            is_ready: inputs.raft.has_arbiter && inputs.evaluate().failure_tolerance > 0,
+            is_ready: inputs.arbiter_state() == Some(ArbiterState::Ready),
             locations: locations.collect(),
         }
     }
