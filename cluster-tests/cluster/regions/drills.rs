@@ -539,3 +539,50 @@ async fn drill_ends_when_another_region_really_fails() {
         201
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn each_of_two_regions_with_an_arbiter_passes_a_drill() {
+    let cluster = Cluster::start_with_arbiter(&[("ROADSTEAD_DRILLS__ENABLED", "true")]).await;
+    cluster.wait_healthy(TIMEOUT).await;
+    let leader = cluster.leader().await;
+    // The follower goes first, so that the second drill takes down the leader.
+    for region in [1 - leader, leader] {
+        let name = cluster.name(region);
+        let servers = cluster.servers();
+        let line = format!(
+            "drill run region-down --region {name} --confirm {name} --for=20s --server {servers} -o json"
+        );
+        let report = expect_success(&run_async(&Vec::from_iter(line.split(' '))).await);
+        assert_eq!(report["passed"], true, "{report}");
+        assert_eq!(report["stops_pushes"], Value::Null, "{report}");
+        let survivor = &report["regions"][0];
+        assert_eq!(survivor["region"], cluster.name(1 - region), "{report}");
+        assert!(survivor["pushes"].as_u64().unwrap() > 0, "{report}");
+        let timeline = report["timeline"].to_string();
+        assert!(timeline.contains("the arbiter is ready"), "{report}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn two_regions_without_an_arbiter_drill_only_pulls() {
+    let cluster = Cluster::start_with(2, &[("ROADSTEAD_DRILLS__ENABLED", "true")]).await;
+    cluster.wait_healthy(TIMEOUT).await;
+    let refused = run_drill(&cluster, "r1", &[]).await;
+    assert_exit(&refused, 2, "to test only pulls");
+    for name in ["r1", "r2"] {
+        let report = expect_success(&run_drill(&cluster, name, &["--force"]).await);
+        assert_eq!(report["passed"], true, "{report}");
+        assert_eq!(report["stops_pushes"], true, "{report}");
+        let results = report["results"].to_string();
+        assert!(results.contains("pulls"), "{report}");
+        let untested = report["not_tested"].to_string();
+        assert!(untested.contains("pushes stop"), "{report}");
+        cluster.wait_healthy(TIMEOUT).await;
+    }
+    let servers = cluster.servers();
+    let line = format!("drill run leader-move {} --server {servers}", short_drill());
+    let moved = run_async(&Vec::from_iter(line.split(' '))).await;
+    assert_exit(&moved, 0, "passed");
+}

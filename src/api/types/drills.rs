@@ -236,6 +236,9 @@ pub struct DrillPlan {
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub bytes_per_second: Option<u64>,
     pub seconds: u64,
+    /// Whether the fault stops pushes in both of two voting regions. The drill then tests only pulls.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stops_pushes: bool,
     pub checks: Vec<DrillCheck>,
 }
 
@@ -282,6 +285,9 @@ pub(crate) struct DrillReport {
     /// The checks that passed or failed: shared names, regions that serve only pulls, and the guarantees under a partial failure.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub checks: Vec<DrillCheck>,
+    /// Whether the fault stopped pushes as planned. The drill then tested only pulls, and measured no write outage.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub stops_pushes: bool,
     /// The longest period without an acknowledged push in any of the other regions.
     pub write_outage_ms: u64,
     pub write_outage_limit_ms: u64,
@@ -428,6 +434,7 @@ impl DrillReport {
             passed: false,
             problems: Vec::new(),
             checks: Vec::new(),
+            stops_pushes: plan.stops_pushes,
             write_outage_ms: 0,
             write_outage_limit_ms: 0,
             timeline: Vec::new(),

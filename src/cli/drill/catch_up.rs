@@ -1,7 +1,13 @@
 //! Decides whether the regions of a drill have caught up after its fault. Performs no I/O.
 
-use crate::api::types::{DrillPlan, State, Status};
+use crate::api::types::{ArbiterState, DrillPlan, State, Status, StatusReport};
 use crate::cli::drill::partial::is_relayed;
+
+/// Returns whether the cluster has an arbiter with which either region could take over.
+pub fn has_ready_arbiter(report: &StatusReport) -> bool {
+    let arbiter = report.arbiter.as_ref();
+    arbiter.is_some_and(|arbiter| arbiter.state == ArbiterState::Ready)
+}
 
 /// Follows the statuses after the fault.
 #[derive(Default)]
@@ -45,6 +51,7 @@ mod tests {
             peer_region: None,
             bytes_per_second: None,
             seconds: 60,
+            stops_pushes: false,
             checks: Vec::new(),
         };
         let mut status = sample_status();

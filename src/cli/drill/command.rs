@@ -202,6 +202,7 @@ fn render_history(drills: &Drills) -> String {
         (true, count) => format!("passed, {count} not tested"),
     };
     let outage = |report: &DrillReport| match report.unfinished {
+        None if report.stops_pushes => "planned".to_owned(),
         None => report::format_seconds(report.write_outage_ms),
         Some(_) => "-".to_owned(),
     };

@@ -49,6 +49,7 @@ impl Evidence {
             peer_region: request.peer_region,
             bytes_per_second: request.bytes_per_second,
             seconds: request.seconds,
+            stops_pushes: false,
             checks: Vec::new(),
         };
         let mut draft =

@@ -22,10 +22,10 @@ use crate::api::endpoints::{
 };
 use crate::api::types::{
     DrillEvent, DrillPlan, DrillQuery, DrillReport, DrillStarted, GoOn, Scenario, ScenariosQuery,
-    Status,
+    StatusReport,
 };
 use crate::cli::connection::{Connection, is_loopback};
-use crate::cli::drill::catch_up::CatchUp;
+use crate::cli::drill::catch_up::{CatchUp, has_ready_arbiter};
 use crate::cli::drill::cleanup::clean_up;
 use crate::cli::drill::evidence::{Evidence, stop_signal};
 use crate::cli::drill::failures::failures;
@@ -51,6 +51,8 @@ const POLL_INTERVAL: Duration = Duration::from_millis(500);
 const LEAD_TIME: Duration = Duration::from_secs(2);
 /// How long the region has to catch up after the fault is lifted.
 const CATCH_UP_TIMEOUT: Duration = Duration::from_secs(240);
+/// How long the arbiter then has to become ready.
+const ARBITER_TIMEOUT: Duration = Duration::from_secs(90);
 /// A real failure must appear in this many consecutive statuses, because a busy node can miss one.
 const MIN_FAILED_POLLS: u32 = 3;
 const STATUS_TIMEOUT: Duration = Duration::from_secs(10);
@@ -169,6 +171,7 @@ pub async fn run(
         cluster_client,
         client: planned.control,
         addresses: planned.addresses,
+        had_ready_arbiter: planned.had_ready_arbiter,
         probes,
         images,
         real_images,
@@ -211,7 +214,7 @@ pub async fn run(
 
 /// Returns whether the drill could test a failover, if `--server` had a shared name.
 fn lacks_shared_name(plan: &DrillPlan, addresses: &Addresses) -> bool {
-    addresses.shared_names.is_empty() && !shared_name::moved_by(plan.scenario).is_empty()
+    addresses.shared_names.is_empty() && !shared_name::moved_by(plan).is_empty()
 }
 
 /// Requires `--confirm` to name the target region if the scenario simulates a fault there.
@@ -242,6 +245,8 @@ struct Drill<'a> {
     /// A client for the servers through which the drill is controlled.
     client: Client,
     addresses: Addresses,
+    /// Whether the arbiter was ready before the fault, and must therefore be so again.
+    had_ready_arbiter: bool,
     /// One for each address.
     probes: Vec<Probe>,
     started: DrillStarted,
@@ -386,7 +391,7 @@ impl Drill<'_> {
         let mut catch_up = CatchUp::default();
         loop {
             let status = self.status().await;
-            if status.is_some_and(|status| catch_up.is_complete(&status, plan)) {
+            if status.is_some_and(|report| catch_up.is_complete(&report.status, plan)) {
                 break;
             }
             if Instant::now() > deadline {
@@ -402,6 +407,9 @@ impl Drill<'_> {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
         self.timeline.record(format!("{region} has caught up"));
+        if self.had_ready_arbiter {
+            self.wait_for_arbiter().await;
+        }
         let ending = Ending {
             fault_end,
             is_early,
@@ -410,9 +418,24 @@ impl Drill<'_> {
         Ok((limits, ending))
     }
 
-    async fn status(&self) -> Option<Status> {
+    /// Waits until either region could fail again. An arbiter that stays unready fails the drill.
+    async fn wait_for_arbiter(&self) {
+        let deadline = Instant::now() + ARBITER_TIMEOUT;
+        while !self.status().await.as_ref().is_some_and(has_ready_arbiter) {
+            if Instant::now() > deadline {
+                let seconds = ARBITER_TIMEOUT.as_secs();
+                self.real_failure
+                    .get_or_init(|| format!("the arbiter was not ready again within {seconds} s"));
+                return;
+            }
+            tokio::time::sleep(POLL_INTERVAL).await;
+        }
+        self.timeline.record("the arbiter is ready");
+    }
+
+    async fn status(&self) -> Option<StatusReport> {
         let client = self.client.clone().with_timeout(STATUS_TIMEOUT);
-        Some(client.send(GetStatus {}).await.ok()?.status)
+        client.send(GetStatus {}).await.ok()
     }
 
     /// Adds leader changes and new failures to the timeline, and detects real failures. Never returns.
@@ -420,7 +443,7 @@ impl Drill<'_> {
         let (mut leader, mut previous, mut failed_polls) =
             (None, BTreeMap::<String, bool>::new(), 0);
         loop {
-            if let Some(status) = self.status().await {
+            if let Some(StatusReport { status, .. }) = self.status().await {
                 let failures =
                     failures(&status, &self.started.plan, &self.addresses.absent_learners);
                 if status.leader.is_some() && status.leader != leader {
@@ -460,6 +483,9 @@ impl Drill<'_> {
             checks.add(Kind::Recovery.into(), partial.verify_recovery(id).await);
         }
         let images = self.real_images.evaluate(&mut checks);
+        if plan.stops_pushes {
+            checks.skip("pushes continue", report::PUSHES_STOP);
+        }
         if lacks_shared_name(plan, &self.addresses) {
             let reason = "none was recognized in `--server`; put it first there, followed by \
                           the URL of every region";
@@ -503,6 +529,7 @@ impl Drill<'_> {
             passed: problems.is_empty(),
             problems,
             checks: checks.listed,
+            stops_pushes: plan.stops_pushes,
             write_outage_ms: outages.max().unwrap_or(0),
             write_outage_limit_ms: milliseconds(limits.max_outage),
             timeline: self.timeline.events.borrow().clone(),

@@ -119,6 +119,10 @@ fn markdown_regions(report: &DrillReport) -> Vec<String> {
     if report.unfinished.is_some() {
         return Vec::new();
     }
+    if report.stops_pushes {
+        let note = unmeasured(report);
+        return Vec::from_iter(note.map(|note| escape_markdown_sentence(&note)));
+    }
     let line = |cells: &[String]| {
         let cells = Vec::from_iter(cells.iter().map(|cell| escape_markdown(cell)));
         format!("| {} |", cells.join(" | "))

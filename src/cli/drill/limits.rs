@@ -216,6 +216,27 @@ mod tests {
     fn judge(
         scenario: Scenario,
         server: Server,
+        histories: (&str, &str),
+        max_outage: u64,
+    ) -> (Vec<Kind>, usize) {
+        judge_plan(&plan_of(scenario), server, histories, max_outage)
+    }
+
+    fn plan_of(scenario: Scenario) -> DrillPlan {
+        DrillPlan {
+            scenario,
+            region: "r1".to_owned(),
+            peer_region: None,
+            bytes_per_second: None,
+            seconds: 10,
+            stops_pushes: false,
+            checks: Vec::new(),
+        }
+    }
+
+    fn judge_plan(
+        plan: &DrillPlan,
+        server: Server,
         (pushes, pulls): (&str, &str),
         max_outage: u64,
     ) -> (Vec<Kind>, usize) {
@@ -237,16 +258,8 @@ mod tests {
             attempts,
             acknowledged: Vec::new(),
         };
-        let plan = DrillPlan {
-            scenario,
-            region: "r1".to_owned(),
-            peer_region: None,
-            bytes_per_second: None,
-            seconds: 10,
-            checks: Vec::new(),
-        };
         let limits = Limits {
-            plan: &plan,
+            plan,
             max_outage: Duration::from_secs(max_outage),
             max_pull_errors: 0,
             began,
@@ -348,5 +361,19 @@ mod tests {
         for pushes in ["22---222222222", "----2222222222", "2222222222"] {
             assert_eq!(failed(pushes), [Kind::Pushes], "{pushes}");
         }
+    }
+
+    #[test]
+    fn a_drill_that_stops_pushes_still_requires_pulls() {
+        let plan = DrillPlan {
+            stops_pushes: true,
+            ..plan_of(Scenario::RegionDown)
+        };
+        let failed = |server, pulls| judge_plan(&plan, server, (STOPS, pulls), 4).0;
+        let survivor = || Server::of_region("url", "r2");
+        assert_eq!(failed(survivor(), ELSEWHERE), []);
+        assert_eq!(failed(survivor(), STOPS), [Kind::Pulls]);
+        assert_eq!(failed(name(), MOVES), []);
+        assert_eq!(failed(name(), STOPS), [Kind::Pulls, Kind::PullFailover]);
     }
 }

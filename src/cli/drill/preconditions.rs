@@ -3,9 +3,10 @@
 
 use crate::api::endpoints::GetStatus;
 use crate::api::types::{DrillCheck, DrillPlan, DrillRequest};
+use crate::cli::drill::catch_up::has_ready_arbiter;
 use crate::cli::drill::image_probe::Operation;
 use crate::cli::drill::plan::{ScenarioArgs, plan};
-use crate::cli::drill::probe::is_expected;
+use crate::cli::drill::probe::is_spared;
 use crate::cli::drill::schedule;
 use crate::cli::drill::servers::{Addresses, Server};
 use crate::client::{Client, Failure};
@@ -20,6 +21,7 @@ pub struct Planned {
     pub targets: Vec<Server>,
     /// A client for the servers through which the drill is controlled.
     pub control: Client,
+    pub had_ready_arbiter: bool,
 }
 
 /// Checks the cluster, and the addresses of `client`.
@@ -29,7 +31,7 @@ pub async fn check(scope: &ScenarioArgs, client: &Client) -> Result<Planned, Fai
     let regional = client.filter_servers(|url| servers.iter().any(|it| it.url == url));
     let initial = plan(&regional, &scope.request(), scope.force).await?;
     let mut survivors = servers.clone();
-    survivors.retain(|it| is_expected(Operation::Push, it, &initial));
+    survivors.retain(|it| is_spared(Operation::Push, it, &initial));
     let control = control_client(regional, &survivors, &initial);
     // The default region is the leader's, and leadership can move before the drill starts.
     let request = DrillRequest {
@@ -38,6 +40,7 @@ pub async fn check(scope: &ScenarioArgs, client: &Client) -> Result<Planned, Fai
     };
     let mut plan = plan(&control, &request, scope.force).await?;
     let report = control.send(GetStatus {}).await?;
+    let had_ready_arbiter = has_ready_arbiter(&report);
     let status = report.status;
     if scope.interval_seconds.is_some() {
         plan.checks
@@ -56,7 +59,10 @@ pub async fn check(scope: &ScenarioArgs, client: &Client) -> Result<Planned, Fai
         }
     }
     if survivors.is_empty() {
-        let reason = "no region in it accepts pushes during the fault; add the others' URLs";
+        let reason = match plan.stops_pushes {
+            true => "it has only the target region; add the other region's URL",
+            false => "no region in it accepts pushes during the fault; add the others' URLs",
+        };
         missing.push(reason.to_owned());
     }
     let coverage = DrillCheck {
@@ -71,6 +77,7 @@ pub async fn check(scope: &ScenarioArgs, client: &Client) -> Result<Planned, Fai
         addresses,
         targets,
         control,
+        had_ready_arbiter,
     })
 }
 

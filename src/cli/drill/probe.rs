@@ -35,6 +35,12 @@ const LAYER_BYTES: usize = 1 << 10;
 
 /// Returns whether `server` must keep serving `operation` during the fault.
 pub fn is_expected(operation: Operation, server: &Server, plan: &DrillPlan) -> bool {
+    is_spared(operation, server, plan) && (operation != Operation::Push || !plan.stops_pushes)
+}
+
+/// Returns whether the fault itself leaves `operation` working at `server`. A push may still fail
+/// there for lack of the target region.
+pub fn is_spared(operation: Operation, server: &Server, plan: &DrillPlan) -> bool {
     let is_stopped = server.region == plan.region
         && match plan.scenario {
             Scenario::RegionDown => true,
@@ -112,8 +118,9 @@ impl Probe {
         };
         let pulling = async {
             // An isolated region knows no new image, and a policy may stop it from resolving a tag.
-            let may_be_isolated = plan.scenario == Scenario::Partition
-                && (server.is_shared() || server.region == plan.region);
+            let may_be_target = server.is_shared() || server.region == plan.region;
+            let may_be_isolated =
+                plan.stops_pushes || (plan.scenario == Scenario::Partition && may_be_target);
             let first = match may_be_isolated {
                 true => &images.first.manifest.digest,
                 false => &images.reference,

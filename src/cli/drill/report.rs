@@ -10,6 +10,8 @@ use crate::api::types::{
 use crate::cli::output;
 use crate::util::terminal::escape_line;
 
+pub const PUSHES_STOP: &str = "pushes stop during this drill, so it tests only pulls";
+
 pub const HEADER: [&str; 7] = [
     "REGION",
     "PUSHES",
@@ -109,7 +111,9 @@ pub fn outcome(report: &DrillReport) -> String {
         format_seconds(report.write_outage_ms),
         format_seconds(report.write_outage_limit_ms)
     );
-    if report.passed {
+    if report.passed && report.stops_pushes {
+        format!("passed: pull errors within the limit; {PUSHES_STOP}{untested}")
+    } else if report.passed {
         format!("passed: {outage}, no lost pushes, pull errors within the limit{untested}")
     } else {
         format!("{}: {}", failure_label(report), report.problems.join("; "))
@@ -158,11 +162,14 @@ pub fn title(report: &DrillReport) -> String {
 
 /// Renders the preflight checks of a drill as a table.
 pub fn plan(plan: &DrillPlan) -> String {
-    let table = checks_table(
+    let mut table = checks_table(
         &Vec::from_iter(plan.checks.iter().map(check_row)),
         "CHECK",
         "REASON",
     );
+    if plan.stops_pushes {
+        table += &format!("\nnote: {PUSHES_STOP}\n");
+    }
     format!(
         "{} {}\n\n{table}",
         plan.scenario.as_str(),
@@ -173,7 +180,7 @@ pub fn plan(plan: &DrillPlan) -> String {
 /// Renders the per-region results, the checks, the images and the outcome, without the timeline.
 pub fn summary(report: &DrillReport) -> String {
     let mut text = String::new();
-    if report.unfinished.is_none() {
+    if report.unfinished.is_none() && !report.stops_pushes {
         text += &format!("\n{}", output::table(&HEADER, rows(report)));
     }
     text.extend(unmeasured(report).map(|line| line + "\n"));

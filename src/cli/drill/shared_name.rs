@@ -18,8 +18,10 @@ pub const NONE_RECOGNIZED: &str = "note: the failover of a shared host name is n
 const MIN_CONSECUTIVE: usize = 5;
 
 /// Returns the requests that a load balancer must move away from the target region.
-pub fn moved_by(scenario: Scenario) -> &'static [Operation] {
-    match scenario {
+pub fn moved_by(plan: &DrillPlan) -> &'static [Operation] {
+    match plan.scenario {
+        Scenario::RegionDown if plan.stops_pushes => &[Operation::Pull],
+        Scenario::Partition if plan.stops_pushes => &[],
         Scenario::RegionDown | Scenario::RegionDrain => &[Operation::Push, Operation::Pull],
         Scenario::Partition | Scenario::StalledDisk => &[Operation::Push],
         Scenario::LeaderMove | Scenario::BrokenLink | Scenario::SlowLink => &[],
@@ -36,7 +38,7 @@ pub fn check_failover(
     limit: Duration,
 ) {
     let region = &plan.region;
-    for &operation in moved_by(plan.scenario) {
+    for &operation in moved_by(plan) {
         let (kind, requests) = match operation {
             Operation::Push => (Kind::PushFailover, "pushes"),
             Operation::Pull => (Kind::PullFailover, "pulls"),

@@ -19,6 +19,7 @@ use crate::api::types::{
     DrillCheck, DrillPlan, DrillQuery, DrillRequest, Region, Scenario, Status,
 };
 use crate::health::{Outage, StatusInputs};
+use crate::model::policy::{Prefix, TEST_REPOSITORY};
 use crate::model::topology::{NodeId, Role};
 
 /// The number of images that the details of a check name.
@@ -70,6 +71,7 @@ pub async fn make_plan(
         peer_region: request.peer_region.clone(),
         bytes_per_second: request.bytes_per_second,
         seconds: request.seconds,
+        stops_pushes: stops_test_pushes(&inputs, &status, request.scenario, region),
         checks,
     };
     // The other checks would only report the effects of that outage.
@@ -87,12 +89,17 @@ pub async fn make_plan(
         return Ok(planned(vec![failed]));
     }
     let mut checks = cluster_checks(&inputs, &status, &resolved);
-    checks.extend(scenario_checks(&inputs, request, region, peer, &status));
+    let loses_quorum = request.scenario.partitions_region() && pair_needs(&inputs, &status, region);
+    if loses_quorum {
+        checks.push(pulls_only_check(&inputs, force));
+    } else {
+        checks.extend(scenario_checks(&inputs, request, region, peer, &status));
+    }
     if request.scenario.partitions_region() {
         checks.push(replica_check(api, &inputs, request, &region.name).await?);
     }
     let is_storage_only = request.scenario == Scenario::StalledDisk;
-    if request.scenario.partitions_region() || is_storage_only {
+    if (request.scenario.partitions_region() && !loses_quorum) || is_storage_only {
         let outage = Outage {
             is_storage_only,
             ..inputs.outage_of(&region.name)
@@ -204,6 +211,64 @@ fn cluster_checks(
     ]
 }
 
+/// Returns whether `region` is one of exactly two voters, and the other one stores blobs.
+fn is_paired(status: &Status, region: &Region) -> bool {
+    let voters = status.regions.iter().filter(|other| other.role.votes());
+    let others = Vec::from_iter(voters.filter(|other| other.name != region.name));
+    region.role.votes() && matches!(others[..], [other] if other.role.stores_blobs())
+}
+
+/// Returns whether `region` is one of two voters, and the other one has no quorum without it.
+fn pair_needs(inputs: &StatusInputs, status: &Status, region: &Region) -> bool {
+    is_paired(status, region)
+        && !inputs.keeps_quorum(&status.regions, &inputs.outage_of(&region.name))
+}
+
+/// Returns whether the scenario isolates one of two voters, and the other one then refuses the drill's
+/// own pushes, for lack of a quorum or of a second replica.
+fn stops_test_pushes(
+    inputs: &StatusInputs,
+    status: &Status,
+    scenario: Scenario,
+    region: &Region,
+) -> bool {
+    if !scenario.partitions_region() || !is_paired(status, region) {
+        return false;
+    }
+    let blocked = inputs.blocked_pushes(&status.regions, &inputs.outage_of(&region.name));
+    let mut policies = inputs.policies.iter();
+    match policies.any(|policy| policy.prefix.as_str() == TEST_REPOSITORY) {
+        true => blocked.contains(TEST_REPOSITORY),
+        false => blocked.contains(Prefix::All.as_str()),
+    }
+}
+
+/// Checks that `force` accepts the loss of the quorum of two voters.
+fn pulls_only_check(inputs: &StatusInputs, force: bool) -> DrillCheck {
+    let (cause, remedy) = match inputs.raft.has_arbiter {
+        true => (
+            "the arbiter is not ready",
+            "wait until `roadstead status` shows it as ready",
+        ),
+        false => (
+            "two voters have no arbiter",
+            "add an arbiter or a third voter",
+        ),
+    };
+    let detail = format!("all pushes and other writes stop during the drill, because {cause}");
+    if force {
+        return DrillCheck {
+            ok: true,
+            ..check("the outage of pushes is accepted", false, detail)
+        };
+    }
+    check(
+        "the other region can accept pushes alone",
+        false,
+        format!("{detail}; {remedy}, or pass `--force` to test only pulls"),
+    )
+}
+
 /// Checks that the cluster's topology can tolerate the scenario, and lets the drill measure it.
 fn scenario_checks(
     inputs: &StatusInputs,
@@ -213,6 +278,8 @@ fn scenario_checks(
     status: &Status,
 ) -> Vec<DrillCheck> {
     match request.scenario {
+        // The region keeps voting, so the other one needs no quorum of its own.
+        Scenario::LeaderMove | Scenario::RegionDrain if is_paired(status, region) => Vec::new(),
         Scenario::LeaderMove
         | Scenario::RegionDrain
         | Scenario::Partition
@@ -227,7 +294,7 @@ fn scenario_checks(
                 .filter(|region| !region.is_absent_learner())
                 .count()
                 > 2,
-            "the cluster has only two regions that are up; add a region or a witness",
+            "the cluster has only two regions that are up; add a region or a witness, or run the partition scenario",
         )],
         Scenario::SlowLink => {
             let ends = [region].into_iter().chain(peer);
@@ -521,5 +588,30 @@ mod tests {
             let check = consumer_check(&inputs, "r2", force);
             assert!(check.ok && check.what.starts_with(expected), "{check:?}");
         }
+    }
+
+    #[test]
+    fn two_voters_without_an_arbiter_test_only_pulls_and_only_by_force() {
+        let stops = |inputs: &StatusInputs, scenario| {
+            let status = inputs.evaluate();
+            stops_test_pushes(inputs, &status, scenario, &status.regions[0])
+        };
+        let mut inputs = tests::three_regions(&[1, 2]);
+        assert!(!stops(&inputs, Scenario::RegionDown), "three voters");
+        inputs.nodes.pop();
+        inputs.raft.voters.pop();
+        assert!(stops(&inputs, Scenario::RegionDown));
+        assert!(stops(&inputs, Scenario::Partition));
+        assert!(!stops(&inputs, Scenario::LeaderMove));
+        let status = inputs.evaluate();
+        assert!(pair_needs(&inputs, &status, &status.regions[0]));
+        let refused = pulls_only_check(&inputs, false);
+        assert!(!refused.ok && refused.detail.contains("`--force`"));
+        assert!(pulls_only_check(&inputs, true).ok);
+
+        inputs.nodes[1].role = Role::Witness;
+        let status = inputs.evaluate();
+        let region = &status.regions[0];
+        assert!(!is_paired(&status, region), "a witness serves no pulls");
     }
 }

@@ -80,9 +80,9 @@ function Report({ report }) {
   const { checks = [], not_tested: untested = [], unmeasured_regions: unmeasured } = report;
   const untestedCount = untested.length + (unmeasured ? 1 : 0);
   return html`<details><summary>${report.passed ? '✓ passed' : '✕ failed'}${untestedCount > 0 && ` (${counted(untestedCount, 'check')} not tested)`}: ${report.scenario} of ${target(report)},
-      ${' '}<${Time} at=${report.began_ms} />; write outage: ${seconds(report.write_outage_ms)}</summary>
+      ${' '}<${Time} at=${report.began_ms} />; write outage: ${report.stops_pushes ? 'planned' : seconds(report.write_outage_ms)}</summary>
     ${report.problems.map(problem => html`<p class="warning">${problem}</p>`)}
-    <${Table} of="Client impact" columns=${columns} rows=${report.regions} />
+    ${!report.stops_pushes && html`<${Table} of="Client impact" columns=${columns} rows=${report.regions} />`}
     ${unmeasured && html`<p>Not measured: ${unmeasured.join(', ')}.</p>`}
     ${checks.length + untested.length > 0 && html`<${Table} of="Guarantees" columns=${CHECK_COLUMNS} rows=${[...checks, ...untested]} />`}
     <ol class="events">${report.timeline.map(({ at_ms: at, what }) => html`<li><time>${seconds(at)}</time> ${what}</li>`)}</ol>
