@@ -118,7 +118,10 @@ pub async fn cluster(
     let read = async |client: Result<Client, Failure>| {
         let client = client?.with_timeout(REQUEST_TIMEOUT);
         let report = client.send(GetStatus {}).await?;
+        // A broken arbiter is not released, and this change may be its repair.
+        let arbiter = report.arbiter.filter(|arbiter| arbiter.problem.is_none());
         let cluster = Cluster {
+            arbiter_holder: arbiter.and_then(|arbiter| arbiter.holder),
             has_leader: report.status.leader.is_some(),
             regions: report.status.regions,
             rollouts: report.rollouts,

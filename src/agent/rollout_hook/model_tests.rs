@@ -128,6 +128,7 @@ impl World {
         let reachable = (0..3).filter(|j| self.reaches(i, *j));
         Cluster {
             has_leader: self.has_quorum(i),
+            arbiter_holder: None,
             regions,
             rollouts: reachable.map(|j| self.report(j).unwrap().rollout).collect(),
             maintenance: self.turn.as_ref().map(|(j, revision, _)| Maintenance {

@@ -97,6 +97,8 @@ pub struct Cluster {
     pub regions: Vec<Region>,
     pub rollouts: Vec<Rollout>,
     pub maintenance: Option<Maintenance>,
+    /// The region that holds a working arbiter, and will release it once the other one has caught up.
+    pub arbiter_holder: Option<String>,
 }
 
 impl Cluster {
@@ -341,6 +343,11 @@ pub fn obstacle(region: &str, cluster: &Cluster) -> Option<String> {
             (is_degraded(other) && !is_repair)
                 .then(|| format!("the storage of region {} is failing", other.name))
         })
+        .or_else(|| {
+            // The other region could not take over, so writes would stop during the restart.
+            (cluster.arbiter_holder.as_deref() == Some(region) && !is_repair)
+                .then(|| format!("region {region} has not released the arbiter yet"))
+        })
 }
 
 /// The timing of a turn, counted from its start.
@@ -447,5 +454,18 @@ mod tests {
         assert!(exemption(&release, Some(&live), &[]).is_some());
         live.down_seconds = Some(20);
         assert_eq!(exemption(&release, Some(&live), &[]), None);
+    }
+
+    #[test]
+    fn the_holder_of_the_arbiter_waits_for_its_release() {
+        let cluster = Cluster {
+            has_leader: true,
+            regions: Vec::new(),
+            rollouts: Vec::new(),
+            maintenance: None,
+            arbiter_holder: Some("r1".to_owned()),
+        };
+        assert!(obstacle("r1", &cluster).unwrap().contains("arbiter"));
+        assert_eq!(obstacle("r2", &cluster), None);
     }
 }
