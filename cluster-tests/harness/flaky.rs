@@ -45,6 +45,8 @@ pub enum Fault {
     Truncated,
     /// Forwards the request after a delay.
     Delay(Duration),
+    /// Forwards the request without its conditions. The store must not check signatures.
+    Unconditional,
 }
 
 /// Returns whether a request deletes objects. The S3 client sends a `DeleteObjects` POST, whose URI
@@ -85,7 +87,7 @@ pub struct Flaky {
 impl Proxy {
     /// Handles one request. An error closes the connection.
     async fn handle(&self, request: Request<Incoming>) -> io::Result<Response<Body>> {
-        let (parts, body) = request.into_parts();
+        let (mut parts, body) = request.into_parts();
         let body = body.collect().await.map_err(io::Error::other)?.to_bytes();
         let (fault, healed) = {
             let rules = self.rules.lock().expect("no panic");
@@ -101,6 +103,10 @@ impl Proxy {
             Some(Fault::Unavailable) => return respond(503, "application/xml", SLOW_DOWN),
             Some(Fault::Hang) => healed.cancelled().await,
             Some(Fault::Delay(delay)) => tokio::time::sleep(delay).await,
+            Some(Fault::Unconditional) => {
+                parts.headers.remove(header::IF_MATCH);
+                parts.headers.remove(header::IF_NONE_MATCH);
+            }
             Some(Fault::LostResponse | Fault::Truncated) | None => {}
         }
         let path = parts.uri.path_and_query().map_or("/", |path| path.as_str());

@@ -4,6 +4,7 @@
 pub mod admin;
 pub mod broken;
 pub mod browser;
+pub mod bucket_arbiter;
 pub mod buildkit;
 pub mod catch_up;
 pub mod client;

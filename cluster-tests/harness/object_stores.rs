@@ -73,6 +73,11 @@ impl TestObjectStore {
         }
     }
 
+    /// Starts gofakes3, which accepts a request whose signed headers a proxy has changed.
+    pub async fn s3_without_signatures() -> TestObjectStore {
+        TestObjectStore::gofakes3(Kind::S3).await
+    }
+
     /// Starts gofakes3 for a `gs://` client. Google Cloud Storage emulators implement only the JSON
     /// API.
     pub async fn google() -> TestObjectStore {
@@ -144,6 +149,7 @@ impl TestObjectStore {
         let address = free_port(Ipv4Addr::LOCALHOST);
         let mut command = Command::new("azurite-blob");
         command.args(["--inMemoryPersistence", "--silent", "--skipApiVersionCheck"]);
+        command.arg("--disableTelemetry");
         command.args(["--blobHost", &address.ip().to_string()]);
         command.args(["--blobPort", &address.port().to_string()]);
         let objects = TestObjectStore::start(Kind::Azure, address, &mut command).await;

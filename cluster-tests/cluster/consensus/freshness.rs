@@ -7,9 +7,11 @@ use rand::{RngExt, SeedableRng};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use crate::harness::bucket_arbiter::wait_for_ready_arbiter;
 use crate::harness::client::{Client, Image, random_bytes, sha256};
 use crate::harness::cluster::Cluster;
 use crate::harness::load::pace;
+use crate::harness::wait::eventually;
 use crate::harness::{rounds, seed};
 use crate::replication::replicas::set_copies;
 
@@ -62,7 +64,7 @@ enum Fault {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn unmarked_reads_are_never_stale() {
-    check_reads(Cluster::start(3).await).await;
+    check_reads(Cluster::start(3).await, false).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -75,10 +77,28 @@ async fn unmarked_reads_are_never_stale_with_a_witness() {
         serde_json::json!({"on-unmet": "accept"}),
     )
     .await;
-    check_reads(cluster).await;
+    check_reads(cluster, false).await;
 }
 
-async fn check_reads(cluster: Cluster) {
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn unmarked_reads_are_never_stale_with_an_arbiter() {
+    check_reads(Cluster::start_with_arbiter(&[]).await, true).await;
+}
+
+/// Waits until one of two regions holds the arbiter, and returns the other one.
+async fn partition_loser(cluster: &Cluster) -> usize {
+    let timeout = Duration::from_secs(30);
+    eventually("a region holds the arbiter", timeout, || async {
+        let statuses = tokio::join!(cluster.status(0), cluster.status(1));
+        let statuses = [statuses.0?, statuses.1?];
+        let holder = (0..2).find(|i| statuses[*i]["arbiter"]["holder"] == cluster.name(*i))?;
+        Some(1 - holder)
+    })
+    .await
+}
+
+async fn check_reads(cluster: Cluster, has_arbiter: bool) {
     let writes = rounds(16);
     // Even a short run has four faults. Stale reads are most likely when a fault starts or ends.
     let phase_writes = (writes / 8).clamp(1, 20);
@@ -124,14 +144,21 @@ async fn check_reads(cluster: Cluster) {
                 Fault::None => {}
             }
             fault = match (write / phase_writes) % 4 {
-                1 => Fault::Paused(rng.random_range(0..3)),
-                3 => Fault::Partitioned(rng.random_range(0..3)),
+                1 => Fault::Paused(rng.random_range(0..cluster.len())),
+                3 => Fault::Partitioned(rng.random_range(0..cluster.len())),
                 _ => Fault::None,
             };
+            if has_arbiter && fault != Fault::None {
+                wait_for_ready_arbiter(&cluster).await;
+            }
             match fault {
                 Fault::Paused(i) => cluster.pause(i),
                 Fault::Partitioned(i) => cluster.partition(i),
                 Fault::None => {}
+            }
+            // Either of two regions can win a partition.
+            if has_arbiter && matches!(fault, Fault::Partitioned(_)) {
+                fault = Fault::Partitioned(partition_loser(&cluster).await);
             }
         }
         let faulty = match fault {
@@ -210,16 +237,12 @@ async fn fresh_region_reads_without_contacting_leader() {
         let leader_query = "roadstead_leader_questions_total{kind=\"read\"}";
         // Until its first freshness lease is granted, a region contacts the leader on every read.
         // Those reads are unmarked too, so the header alone does not show freshness.
-        crate::harness::wait::eventually(
-            "the region is fresh",
-            Duration::from_secs(10),
-            || async {
-                let before = cluster.metric(i, leader_query).await;
-                let response = client.manifest(REPOSITORY, "v1").await.ok()?;
-                let is_marked = response.headers().contains_key("roadstead-staleness-ms");
-                (!is_marked && cluster.metric(i, leader_query).await == before).then_some(())
-            },
-        )
+        eventually("the region is fresh", Duration::from_secs(10), || async {
+            let before = cluster.metric(i, leader_query).await;
+            let response = client.manifest(REPOSITORY, "v1").await.ok()?;
+            let is_marked = response.headers().contains_key("roadstead-staleness-ms");
+            (!is_marked && cluster.metric(i, leader_query).await == before).then_some(())
+        })
         .await;
         let before = cluster.metric(i, leader_query).await;
         for _ in 0..50 {

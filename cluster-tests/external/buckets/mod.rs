@@ -1,5 +1,6 @@
-//! Regions and backups in object storage.
+//! Regions, backups and arbiters in object storage.
 
+mod arbiter;
 mod backup;
 mod faults;
 mod fence;

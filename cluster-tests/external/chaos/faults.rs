@@ -70,7 +70,7 @@ impl Fault {
     }
 
     /// Returns whether one of the two faults would repeat or undo the other.
-    fn conflicts_with(self, other: Fault) -> bool {
+    pub fn conflicts_with(self, other: Fault) -> bool {
         match (self, other) {
             (Fault::SlowLink(a, b, _), Fault::SlowLink(c, d, _)) => (a, b) == (c, d),
             _ => self == other || self.host().is_some() && self.host() == other.host(),

@@ -3,9 +3,10 @@
 //!
 //! Each round injects one to three faults, checks availability 20 s later, and repairs them. The
 //! run continues after a violation, so that it reports all of them. `ROADSTEAD_ROUNDS` sets the
-//! number of faults.
+//! number of faults. `two_regions.rs` runs the same clients and checks on two regions with an arbiter.
 
 mod availability;
+mod contest;
 mod deltas;
 mod expectation;
 mod faults;
@@ -16,7 +17,9 @@ mod linearizability;
 mod report;
 mod requests;
 mod retention;
+mod run;
 mod tags;
+mod two_regions;
 mod workload;
 
 use std::sync::Arc;
@@ -30,11 +33,10 @@ use injection::{Injected, wait_for_recovery};
 use rand::rngs::StdRng;
 use rand::{RngExt, SeedableRng};
 use report::{Report, Summary};
+use run::{ENV, FAULTS_PER_CLUSTER, check_nodes, count_failures, spawn_cluster, stop_clients};
 use workload::Workload;
 
 use crate::harness::cluster::Cluster;
-use crate::harness::commands::{output_text, roadstead};
-use crate::harness::deltas::ALWAYS_DELTA;
 use crate::harness::{rounds, seed};
 
 /// The time after which a cluster must have adapted to a fault.
@@ -43,20 +45,8 @@ const ADAPTATION_TIME: Duration = Duration::from_secs(20);
 /// The number of regions in each cluster. Rounds mostly wait, so the clusters run concurrently.
 const CLUSTER_SIZES: [usize; 5] = [4, 5, 3, 5, 4];
 
-/// A run uses one cluster for this many faults, and at least one cluster of each size.
-const FAULTS_PER_CLUSTER: usize = 100;
-
 /// In a run of this many rounds, the clients of a cluster must have caused a delta transfer.
 const LONG_RUN_ROUNDS: usize = 10;
-
-/// Garbage is collected after about a minute. Receipts and links still outlast a round.
-const ENV: [(&str, &str); 5] = [
-    ("ROADSTEAD_RAFT__PROFILE", "continental"),
-    ("ROADSTEAD_TEST__GC_GRACE", "30"),
-    ("ROADSTEAD_TEST__RECEIPT_TTL", "60"),
-    ("ROADSTEAD_TEST__TICK", "1000"),
-    ALWAYS_DELTA,
-];
 
 #[test]
 fn partial_failures_break_no_guarantee() {
@@ -72,17 +62,11 @@ fn partial_failures_break_no_guarantee() {
         let share = (faults + n) / sizes.len();
         let schedule = schedule(&mut rng, regions, share);
         let (rng, summary) = (StdRng::seed_from_u64(rng.random()), summary.clone());
-        // Freezing and killing block the thread, which must not delay the links of any cluster.
-        threads.push(std::thread::spawn(move || {
-            let mut runtime = tokio::runtime::Builder::new_multi_thread();
-            let runtime = runtime.worker_threads(1).enable_all().build().unwrap();
-            runtime.block_on(run_cluster(name, regions, &schedule, rng, summary));
+        threads.push(spawn_cluster(move || async move {
+            run_cluster(name, regions, &schedule, rng, summary).await;
         }));
     }
-    let failed = threads
-        .into_iter()
-        .filter_map(|thread| thread.join().err())
-        .count();
+    let failed = count_failures(threads);
     println!(
         "chaos: clusters of {sizes:?} regions ran for {:.0?}",
         started.elapsed()
@@ -114,7 +98,7 @@ async fn run_cluster(
     }
     let report = Arc::new(Report::new(name, cluster.dir(), summary));
     let workload = Workload::create(&cluster, &report).await;
-    let mut clients = workload.start(&mut rng);
+    let clients = workload.start(&mut rng);
     let mut used_deltas = 0;
     for (round, faults) in schedule.iter().enumerate() {
         let round_trip = Duration::from_millis(rng.random_range(40..=80));
@@ -136,10 +120,7 @@ async fn run_cluster(
     }
 
     report.start_round("final checks".to_owned());
-    clients.abort_all();
-    while let Some(Err(ended)) = clients.join_next().await {
-        assert!(ended.is_cancelled(), "a client panicked: {ended}");
-    }
+    stop_clients(clients).await;
     cluster.set_round_trip(Duration::ZERO);
     for i in 0..regions {
         used_deltas += record_deltas(&cluster, i, &report).await;
@@ -149,16 +130,7 @@ async fn run_cluster(
     }
     check_delta_push(&cluster, &workload.images, &report).await;
     workload.audit().await;
-    let verified = roadstead(&cluster, &["verify", "--metadata"]);
-    if !verified.status.success() {
-        report.violation(format!(
-            "metadata verification failed: {}",
-            output_text(&verified)
-        ));
-    }
-    for line in cluster.unexpected_errors() {
-        report.violation(format!("unexpected error in the log of {line}"));
-    }
+    check_nodes(&cluster, &report);
     report.assert_no_violations();
 }
 

@@ -3,6 +3,7 @@
 
 mod metadata;
 
+use std::ops::Range;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -11,6 +12,7 @@ use rand::{RngExt, SeedableRng};
 use tokio::task::JoinSet;
 
 use crate::harness::admin::{call, expect_ok, token};
+use crate::harness::bucket_arbiter::wait_for_ready_arbiter;
 use crate::harness::client::{Client, Image, random_bytes};
 use crate::harness::cluster::Cluster;
 use crate::harness::disks::{Disk, FailingDisk, Host};
@@ -74,13 +76,13 @@ async fn attach_disks(cluster: &mut Cluster, host: &Host) -> Vec<Disk> {
 /// Starts the pushers and waits for [`PUSHES_PER_CUT`] acknowledgments. The pushers keep running.
 async fn start_pushers(
     cluster: &Cluster,
-    regions: usize,
+    regions: Range<usize>,
     cut: usize,
     acknowledged: &Acknowledged,
 ) -> JoinSet<()> {
     let wanted = acknowledged.lock().unwrap().len() + PUSHES_PER_CUT;
     let mut pushers = JoinSet::new();
-    for i in 0..regions {
+    for i in regions {
         let name = format!("c{cut}-{i}");
         pushers.spawn(push_until_down(
             cluster.client(i),
@@ -95,37 +97,76 @@ async fn start_pushers(
     pushers
 }
 
+/// Cuts the power of region `i` while the pushers run, stops them, and powers the disk on again.
+async fn cut_power(cluster: &mut Cluster, disks: &[Disk], i: usize, mut pushers: JoinSet<()>) {
+    cluster.pause(i);
+    disks[i].lose_power();
+    cluster.kill(i);
+    pushers.shutdown().await;
+    disks[i].power_on();
+}
+
+/// Starts region `i`, and asserts that it has every blob for which it has issued a receipt.
+async fn restart(cluster: &mut Cluster, i: usize) {
+    let log_offset = std::fs::metadata(cluster.log_file(i)).unwrap().len();
+    cluster.run(i);
+    cluster.wait_ready(TIMEOUT).await;
+    assert_no_missing_blobs(cluster, i, log_offset).await;
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn pushes_survive_power_loss_of_one_region() {
-    let (cuts, mut rng) = (rounds(2), StdRng::seed_from_u64(seed("power")));
-    let mut cluster = Cluster::start(3).await;
+    check_cuts_of_one_region(Cluster::start(3).await, rounds(2), false).await;
+}
+
+/// Each round also cuts the power of the survivor, while only its disk has the newest writes.
+#[tokio::test(flavor = "multi_thread")]
+async fn pushes_survive_power_loss_of_one_region_with_an_arbiter() {
+    let cluster = Cluster::start_with_arbiter(&[]).await;
+    check_cuts_of_one_region(cluster, rounds(4).div_ceil(2), true).await;
+}
+
+async fn check_cuts_of_one_region(mut cluster: Cluster, round_count: usize, has_arbiter: bool) {
+    let mut rng = StdRng::seed_from_u64(seed("power"));
+    let regions = cluster.len();
     let host = Host::new(cluster.dir());
     let disks = attach_disks(&mut cluster, &host).await;
     let acknowledged = Acknowledged::default();
+    let mut cuts = 0;
     let mut leader_cuts = 0;
-    for cut in 0..cuts {
+    for round in 0..round_count {
+        if has_arbiter {
+            wait_for_ready_arbiter(&cluster).await;
+        }
         let before = acknowledged.lock().unwrap().len();
-        let mut pushers = start_pushers(&cluster, 3, cut, &acknowledged).await;
-        let victim = match cut % 2 {
+        let pushers = start_pushers(&cluster, 0..regions, cuts, &acknowledged).await;
+        let victim = match round % 2 {
             0 => cluster.leader().await,
-            _ => rng.random_range(0..3),
+            _ if has_arbiter => 1 - cluster.leader().await,
+            _ => rng.random_range(0..regions),
         };
         leader_cuts += usize::from(cluster.leader().await == victim);
         tokio::time::sleep(Duration::from_millis(rng.random_range(0..50))).await;
-        cluster.pause(victim);
-        disks[victim].lose_power();
-        cluster.kill(victim);
-        pushers.shutdown().await;
-        disks[victim].power_on();
-        let log_offset = std::fs::metadata(cluster.log_file(victim)).unwrap().len();
-        cluster.run(victim);
-        cluster.wait_ready(TIMEOUT).await;
-        assert_no_missing_blobs(&cluster, victim, log_offset).await;
+        cut_power(&mut cluster, &disks, victim, pushers).await;
+        cuts += 1;
+        if has_arbiter {
+            let holder = 1 - victim;
+            let before = acknowledged.lock().unwrap().len();
+            let pushers = start_pushers(&cluster, holder..holder + 1, cuts, &acknowledged).await;
+            tokio::time::sleep(Duration::from_millis(rng.random_range(0..50))).await;
+            cut_power(&mut cluster, &disks, holder, pushers).await;
+            cuts += 1;
+            leader_cuts += 1;
+            restart(&mut cluster, holder).await;
+            let new = acknowledged.lock().unwrap()[before..].to_vec();
+            assert_pulls(&cluster, holder, &new).await;
+        }
+        restart(&mut cluster, victim).await;
         let new = acknowledged.lock().unwrap()[before..].to_vec();
         assert_pulls(&cluster, victim, &new).await;
     }
     let acknowledged = acknowledged.lock().unwrap().clone();
-    for i in 0..3 {
+    for i in 0..regions {
         assert_pulls(&cluster, i, &acknowledged).await;
     }
     println!(
@@ -136,18 +177,27 @@ async fn pushes_survive_power_loss_of_one_region() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn pushes_survive_power_loss_of_all_nodes() {
+    check_cuts_of_all_nodes(Cluster::start_with_witness(2).await).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn pushes_survive_power_loss_of_all_nodes_with_an_arbiter() {
+    check_cuts_of_all_nodes(Cluster::start_with_arbiter(&[]).await).await;
+}
+
+/// The cluster must have two data regions.
+async fn check_cuts_of_all_nodes(mut cluster: Cluster) {
     let (cuts, mut rng) = (rounds(3).div_ceil(3), StdRng::seed_from_u64(seed("all")));
-    let mut cluster = Cluster::start_with_witness(2).await;
     let host = Host::new(cluster.dir());
     let disks = attach_disks(&mut cluster, &host).await;
     let acknowledged = Acknowledged::default();
     for cut in 0..cuts {
         let before = acknowledged.lock().unwrap().len();
-        let mut pushers = start_pushers(&cluster, 2, cut, &acknowledged).await;
+        let mut pushers = start_pushers(&cluster, 0..2, cut, &acknowledged).await;
         tokio::time::sleep(Duration::from_millis(rng.random_range(0..50))).await;
-        (0..3).for_each(|i| cluster.pause(i));
+        (0..cluster.len()).for_each(|i| cluster.pause(i));
         disks.iter().for_each(Disk::lose_power);
-        (0..3).for_each(|i| cluster.kill(i));
+        (0..cluster.len()).for_each(|i| cluster.kill(i));
         pushers.shutdown().await;
         for (i, disk) in disks.iter().enumerate() {
             disk.power_on();
