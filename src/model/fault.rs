@@ -45,6 +45,16 @@ faults! {
     CommitsWithoutQuorum: "consensus::raft::early_commit_tests::follower_commits_offered_entry_only_with_quorum",
     IgnoresOfferedEntries: "consensus::raft::early_commit_tests::read_index_covers_offered_entries",
     CountsRejectedHeartbeats: "consensus::leader::read_round::tests::confirms_only_with_quorum_of_voters",
+    // The arbiter is the third vote of two voters. A leader that holds it is "alone", and commits
+    // without its follower. It releases the arbiter once the follower's replies show that it is back.
+    ArbiterAcknowledgesUnsynced: "consensus::arbiter::acknowledgments::tests::acknowledges_only_synced_entries",
+    ArbiterIgnoresVoteHold: "consensus::arbiter::voter_tests::a_candidate_waits_for_its_own_vote_hold",
+    IgnoresArbiterHolder: "consensus::arbiter::voter_tests::a_candidate_loses_until_the_holder_releases_the_arbiter",
+    IgnoresArbiterTerm: "consensus::arbiter::voter_tests::a_superseded_leader_neither_claims_nor_releases",
+    OmitsArbiterCounter: "consensus::arbiter::record::tests::no_write_repeats_earlier_content",
+    ReleasesArbiterWhileAlone: "consensus::arbiter::voter_tests::a_leader_stops_being_alone_before_it_releases",
+    CountsLaggingReplies: "consensus::arbiter::voter_tests::a_release_needs_a_fresh_reply_with_the_whole_log",
+    CountsOldReplies: "consensus::arbiter::voter_tests::a_release_needs_a_fresh_reply_with_the_whole_log",
     AcceptsDigestMismatch: "blobs::tests::digest_mismatch_leaves_no_files",
     ServesDamagedBlocks: "blobs::tests::corrupt_block_is_never_served",
     // A local file counts as stored although its object is missing from the bucket.

@@ -11,6 +11,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::consensus::raft::types::{LeaderId, LogId};
+use crate::model::fault::Fault;
 use crate::model::topology::NodeId;
 use crate::util::clock::Clock;
 
@@ -93,6 +94,7 @@ impl Acknowledgments {
     /// Returns whether the arbiter acknowledges an append, heartbeat or snapshot that ends with
     /// `last`. A refusal must become an error, because openraft takes any response as proof of leadership.
     pub async fn acknowledge(&self, tenure: Tenure, last: Option<LogId>) -> bool {
+        let last = last.filter(|_| !Fault::ArbiterAcknowledgesUnsynced.is_injected());
         let (mut synced, mut alone) = (self.synced.clone(), self.alone.subscribe());
         let ready = async {
             // Otherwise the follower and the arbiter could commit an entry that the holder still loses.
@@ -140,9 +142,117 @@ impl Acknowledgments {
         let mut replies = self.confirmed.subscribe();
         let confirmed = replies.wait_for(|all| {
             all.get(&follower).is_some_and(|known| {
-                known.leader == leader && known.sent_at > now && known.matched >= last
+                let is_fresh = known.sent_at > now || Fault::CountsOldReplies.is_injected();
+                let has_log = known.matched >= last || Fault::CountsLaggingReplies.is_injected();
+                known.leader == leader && is_fresh && has_log
             })
         });
         matches!(tokio::time::timeout(timeout, confirmed).await, Ok(Ok(_)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const LEADER: LeaderId = LeaderId {
+        term: 3,
+        node_id: 1,
+    };
+    const TENURE: Tenure = Tenure {
+        leader: LEADER,
+        object: 7,
+    };
+    const FOLLOWER: NodeId = NodeId(2);
+    const STEP: Duration = Duration::from_millis(100);
+
+    fn entry(index: u64) -> Option<LogId> {
+        Some(LogId::new(LEADER, index))
+    }
+
+    /// Returns the state of a leader that has just become alone, and has synced entry 5.
+    fn alone() -> (Acknowledgments, watch::Sender<Option<LogId>>) {
+        let synced = watch::Sender::new(entry(5));
+        let arbiter = Acknowledgments::new(Clock::simulated(), synced.subscribe());
+        arbiter.begin_alone(TENURE, Duration::ZERO);
+        (arbiter, synced)
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn acknowledges_only_synced_entries() {
+        let (arbiter, synced) = alone();
+        assert!(arbiter.acknowledge(TENURE, entry(5)).await);
+        assert!(!arbiter.acknowledge(TENURE, entry(6)).await);
+        let sync = async {
+            tokio::time::sleep(STEP).await;
+            synced.send_replace(entry(6));
+        };
+        let (is_acknowledged, ()) = tokio::join!(arbiter.acknowledge(TENURE, entry(6)), sync);
+        assert!(is_acknowledged);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn acknowledges_nothing_that_is_synced_after_the_leader_was_alone() {
+        let (arbiter, synced) = alone();
+        let sync = async {
+            tokio::time::sleep(STEP).await;
+            arbiter.end_alone();
+            synced.send_replace(entry(6));
+        };
+        let (is_acknowledged, ()) = tokio::join!(arbiter.acknowledge(TENURE, entry(6)), sync);
+        assert!(!is_acknowledged);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn being_alone_belongs_to_one_term_and_object() {
+        let (arbiter, _synced) = alone();
+        let leader = LeaderId { term: 4, ..LEADER };
+        for other in [
+            Tenure { leader, ..TENURE },
+            Tenure {
+                object: 8,
+                ..TENURE
+            },
+        ] {
+            assert!(!arbiter.acknowledge(other, None).await, "{other:?}");
+        }
+        assert!(arbiter.acknowledge(TENURE, None).await);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn being_alone_lapses_without_a_renewal() {
+        let (arbiter, _synced) = alone();
+        assert!(arbiter.is_renewed(TENURE));
+        tokio::time::advance(MAX_TIME_ALONE - STEP).await;
+        assert!(!arbiter.is_renewed(TENURE));
+        assert!(arbiter.acknowledge(TENURE, None).await);
+        tokio::time::advance(STEP).await;
+        assert!(!arbiter.acknowledge(TENURE, None).await);
+        // The time counts from the request, so a late response renews nothing.
+        arbiter.begin_alone(TENURE, Duration::ZERO);
+        assert!(!arbiter.is_alone(TENURE));
+    }
+
+    /// Returns whether one reply confirms entry 5. Its request is sent `delay` after the wait begins.
+    async fn confirms(leader: LeaderId, follower: NodeId, delay: Duration, index: u64) -> bool {
+        let (arbiter, _synced) = alone();
+        let sent_at = Instant::now() + delay;
+        let reply = async {
+            tokio::time::sleep(STEP * 2).await;
+            arbiter.record_reply(leader, follower, sent_at, entry(index));
+        };
+        let confirmed = arbiter.is_confirmed_by(LEADER, FOLLOWER, entry(5), STEP * 10);
+        let (is_confirmed, ()) = tokio::join!(confirmed, reply);
+        is_confirmed
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn only_a_fresh_reply_with_the_whole_log_confirms() {
+        assert!(confirms(LEADER, FOLLOWER, STEP, 5).await);
+        assert!(!confirms(LEADER, FOLLOWER, STEP, 4).await, "it lags");
+        assert!(!confirms(LEADER, FOLLOWER, Duration::ZERO, 5).await, "old");
+        assert!(!confirms(LEADER, NodeId(3), STEP, 5).await, "a learner");
+        let earlier = LeaderId { term: 2, ..LEADER };
+        assert!(!confirms(earlier, FOLLOWER, STEP, 5).await);
     }
 }

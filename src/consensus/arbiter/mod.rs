@@ -12,4 +12,8 @@ mod object;
 mod record;
 pub(crate) mod retire;
 pub(super) mod supervisor;
+#[cfg(test)]
+mod test_store;
 pub(super) mod voter;
+#[cfg(test)]
+mod voter_tests;

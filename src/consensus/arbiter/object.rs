@@ -107,3 +107,36 @@ pub(super) async fn probe(store: &dyn ConditionalStore, name: &str) -> Result<()
         Ok(()) => Err(Problem::IgnoresConditions),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::consensus::arbiter::test_store::{Behavior, MemoryStore};
+
+    #[tokio::test(start_paused = true)]
+    async fn the_probe_passes_only_if_the_store_rejects_an_outdated_condition() {
+        let store = MemoryStore::default();
+        assert_eq!(probe(&store, "probe").await, Ok(()));
+        assert_eq!(probe(&store, "probe").await, Ok(()), "the object exists");
+        store.set_behavior(Behavior::IgnoresConditions);
+        for name in ["probe", "new"] {
+            assert_eq!(probe(&store, name).await, Err(Problem::IgnoresConditions));
+        }
+        for behavior in [Behavior::Hangs, Behavior::LosesWriteResponses] {
+            store.set_behavior(behavior);
+            let result = probe(&store, "probe").await;
+            assert!(matches!(result, Err(Problem::Unreachable(_))), "{result:?}");
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_missing_damaged_or_foreign_object_is_not_read() {
+        let store = MemoryStore::default();
+        assert_eq!(read(&store, 1).await, Err(Problem::Missing));
+        for (id, content) in [(1, Bytes::from_static(b"{")), (2, Record::new(3).encode())] {
+            store.write(&name(id), content, None).await.unwrap();
+            let result = read(&store, id).await;
+            assert!(matches!(result, Err(Problem::Damaged(_))), "{result:?}");
+        }
+    }
+}

@@ -6,6 +6,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 use crate::consensus::raft::types::{LeaderId, LogId};
+use crate::model::fault::Fault;
 use crate::model::topology::NodeId;
 
 /// A leader or candidate. The order is openraft's.
@@ -95,13 +96,14 @@ impl Record {
 
     /// Returns whether `node` is known to have every committed entry, as far as the holder tells.
     pub fn is_current(&self, node: NodeId, is_boot_applied: bool) -> bool {
-        self.holder()
-            .map_or(is_boot_applied, |holder| holder == node)
+        let holder = self.holder();
+        let holder = holder.filter(|_| !Fault::IgnoresArbiterHolder.is_injected());
+        holder.map_or(is_boot_applied, |holder| holder == node)
     }
 
     /// Returns whether a later leader or candidate than `leader` has written the object.
     pub fn supersedes(&self, leader: LeaderId) -> bool {
-        self.vote > leader.into()
+        self.vote > Ballot::from(leader) && !Fault::IgnoresArbiterTerm.is_injected()
     }
 
     /// Returns whether the arbiter may vote for `candidate`.
@@ -124,8 +126,9 @@ impl Record {
 
     /// Returns the next record, in which either voter may take over. The follower has `confirmed`.
     pub fn released_by(&self, leader: LeaderId, confirmed: Option<LogId>) -> Record {
+        let increment = u64::from(!Fault::OmitsArbiterCounter.is_injected());
         Record {
-            counter: self.counter.saturating_add(1),
+            counter: self.counter.saturating_add(increment),
             vote: leader.into(),
             is_held: false,
             last_entry: self.last_entry.max(confirmed.map(Position::from)),

@@ -69,3 +69,73 @@ pub(crate) async fn retire(
         Err(error) => Err(Problem::from(error).into()),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::consensus::arbiter::record::Record;
+    use crate::consensus::arbiter::test_store::{Behavior, MemoryStore};
+    use crate::consensus::raft::types::LeaderId;
+
+    const OBJECT: u64 = 7;
+    const SURVIVOR: NodeId = NodeId(1);
+    const OTHER: NodeId = NodeId(2);
+
+    async fn claim(store: &MemoryStore, node: NodeId) {
+        let leader = LeaderId {
+            term: 3,
+            node_id: node.0,
+        };
+        let (record, version) = object::read(store, OBJECT).await.unwrap();
+        let held = record.held_by(leader, None);
+        object::write(store, &held, Some(version)).await.unwrap();
+    }
+
+    async fn store_held_by(node: Option<NodeId>) -> MemoryStore {
+        let store = MemoryStore::default();
+        let record = Record::new(OBJECT);
+        object::write(&store, &record, None).await.unwrap();
+        if let Some(node) = node {
+            claim(&store, node).await;
+        }
+        store
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn waits_only_for_another_holder_to_stop_being_alone() {
+        for node in [None, Some(SURVIVOR), Some(OTHER)] {
+            let store = store_held_by(node).await;
+            assert_eq!(holder(&store, OBJECT).await.unwrap(), node);
+            let started_at = Instant::now();
+            retire(&store, OBJECT, SURVIVOR).await.unwrap();
+            assert_eq!(started_at.elapsed() > MAX_TIME_ALONE, node == Some(OTHER));
+            assert_eq!(object::read(&store, OBJECT).await, Err(Problem::Retired));
+            retire(&store, OBJECT, SURVIVOR).await.unwrap();
+        }
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn refuses_while_the_holder_renews_its_claim() {
+        let store = store_held_by(Some(OTHER)).await;
+        let renew = async {
+            tokio::time::sleep(MAX_TIME_ALONE).await;
+            claim(&store, OTHER).await;
+        };
+        let (result, ()) = tokio::join!(retire(&store, OBJECT, SURVIVOR), renew);
+        assert!(matches!(result, Err(RetireError::InUse)), "{result:?}");
+        assert_eq!(holder(&store, OBJECT).await.unwrap(), Some(OTHER));
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn refuses_if_the_store_does_not_confirm() {
+        for behavior in [Behavior::Hangs, Behavior::DelaysWrites] {
+            let store = store_held_by(None).await;
+            store.set_behavior(behavior);
+            let result = retire(&store, OBJECT, SURVIVOR).await;
+            assert!(
+                matches!(result, Err(RetireError::Unusable(_))),
+                "{result:?}"
+            );
+        }
+    }
+}

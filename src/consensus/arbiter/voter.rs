@@ -17,6 +17,7 @@ use crate::consensus::leader::leadership::Leader;
 use crate::consensus::node::RaftNode;
 use crate::consensus::raft::core_state::inspect;
 use crate::consensus::raft::types::{LeaderId, LogId, TypeConfig};
+use crate::model::fault::Fault;
 use crate::model::proto::peer::v1 as pb;
 use crate::model::topology::NodeId;
 use crate::util::conditional_store::Version;
@@ -136,7 +137,7 @@ impl Arbiter {
         // The arbiter cannot withhold its vote until the leases have expired, so the candidate does.
         let now = self.node.clock.now();
         let vote_delay = self.leader.inherited_leases().vote_delay(now);
-        if !vote_delay.is_zero() {
+        if !vote_delay.is_zero() && !Fault::ArbiterIgnoresVoteHold.is_injected() {
             return None;
         }
         let candidate = Candidate {
@@ -200,7 +201,9 @@ impl Arbiter {
         };
         let found = self.read_as_leader(tenure).await?;
         // First, because the write can take effect although it fails.
-        self.acknowledgments.end_alone();
+        if !Fault::ReleasesArbiterWhileAlone.is_injected() {
+            self.acknowledgments.end_alone();
+        }
         let Some((record, version)) = found.filter(|(record, _)| record.holder().is_some()) else {
             return Ok(false);
         };

@@ -252,10 +252,12 @@ impl RaftNetworkV2<TypeConfig> for Link {
         option: RPCOption,
     ) -> Result<AppendResponse, RPCError<TypeConfig>> {
         if let Some(object) = self.arbiter_object {
+            // The response to an append without entries also confirms the log up to its start.
             let last = request.entries.last().map(|entry| entry.log_id);
+            let last = last.or(request.prev_log_id);
             let acknowledged = self.arbiter.acknowledge(object, &request.vote, last).await;
             acknowledged.map_err(RPCError::Unreachable)?;
-            return Ok(Ok(last.or(request.prev_log_id)));
+            return Ok(Ok(last));
         }
         // The response names the last entry that was sent, and openraft continues from there.
         let max_entries = self.append_limit.begin_append(request.prev_log_id);

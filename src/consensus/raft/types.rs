@@ -203,3 +203,26 @@ pub fn applied_from_pb(applied: &pb::Applied) -> io::Result<(Option<LogId>, Stor
     };
     Ok((applied.last.as_ref().map(log_id_from_pb), membership))
 }
+
+#[cfg(test)]
+mod tests {
+    use prost::Message;
+
+    use super::*;
+
+    #[test]
+    fn the_arbiter_survives_protobuf_without_becoming_a_node() {
+        let mut nodes = BTreeMap::from_iter((1..=3).map(|id| (id, Node::default())));
+        nodes.insert(ARBITER, to_member(u64::MAX));
+        let sets = vec![BTreeSet::from([ARBITER, 1, 2]), BTreeSet::from([1, 2, 3])];
+        let membership = Membership::new(sets, nodes).unwrap();
+
+        let encoded = membership_to_pb(&membership).encode_to_vec();
+        let stored = pb::Membership::decode(encoded.as_slice()).unwrap();
+        let voters = |nodes, arbiter| pb::VoterSet { nodes, arbiter };
+        let expected = [voters(vec![1, 2], u64::MAX), voters(vec![1, 2, 3], 0)];
+        assert_eq!(stored.configs, expected);
+        assert!(!stored.nodes.contains_key(&ARBITER));
+        assert_eq!(membership_from_pb(&stored).unwrap(), membership);
+    }
+}
