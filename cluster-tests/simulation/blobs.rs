@@ -14,7 +14,7 @@ use roadstead::model::topology::NodeId;
 use roadstead::registry::gc::decision::{FileFacts, reason_to_keep};
 use roadstead::state::query::NodeInfo;
 
-use super::world::{NODES, POLL_INTERVAL, REGIONS, World, address_of, nodes_of, region_of};
+use super::world::{NODES, POLL_INTERVAL, REGIONS, World, address_of, region_of};
 
 /// The number of distinct blobs. It is small, so that blobs often lose their last reference and
 /// are then referenced again.
@@ -223,7 +223,7 @@ pub async fn collect_all_garbage(world: &World) -> u64 {
         let files = world.files(region);
         let mut has_garbage = true;
         while has_garbage {
-            for node in nodes_of(region) {
+            for node in world.layout.nodes_of(region) {
                 let files = files.clone();
                 let remaining = world.run_on(node, |metadata| async move {
                     let mut files = files.lock().unwrap();

@@ -1,4 +1,5 @@
-//! Deterministic simulation of three regions, one of which has two nodes on a shared bucket.
+//! Deterministic simulation of three regions, in two layouts: three voters, one of which has a
+//! standby on a shared bucket, and two voters with an arbiter and a learner.
 //!
 //! Everything runs in one thread, on a simulated network and on stores that lose unsynced writes.
 //! Pushes and pulls continue while links are partitioned, machines lose power and a standby takes
@@ -15,15 +16,17 @@
 //!
 //! mad-turmoil replaces libc's clock and random source once per process, so each run is a child
 //! process of this test. `ROADSTEAD_SEEDS=200` runs more seeds, and
-//! `ROADSTEAD_SEED=7 cargo test --test simulation` runs one. `ROADSTEAD_TRACE=info`
-//! (or another filter) prints the log.
+//! `ROADSTEAD_SEED=7 cargo test --test simulation` runs one, of the first layout unless the filter
+//! `arbiter` follows. `ROADSTEAD_TRACE=info` (or another filter) prints the log.
 
 // Tests fail by panicking, but clippy allows `unwrap` only in functions marked `#[test]`.
 #![allow(clippy::unwrap_used)]
 
 mod blobs;
+mod bucket;
 mod trace;
 mod traffic;
+mod two_voters;
 mod world;
 
 use std::collections::BTreeSet;
@@ -38,9 +41,13 @@ use roadstead::db::kv::Kv;
 use tokio::task::JoinSet;
 use trace::Trace;
 use traffic::{SharedLedger, read_tag, run_confirmed_read_loop, run_pull_loop, run_push_loop};
-use world::{Failure, NODES, POLL_INTERVAL, Power, World, run_machine};
+use world::{Failure, Layout, NODES, POLL_INTERVAL, Power, World, run_machine};
 
-const NAME: &str = "survives_partitions_and_power_loss";
+/// The name of each test, its layout, and how many seeds it runs by default.
+const TESTS: [(&str, Layout, u64); 2] = [
+    ("survives_partitions_and_power_loss", Layout::ThreeVoters, 2),
+    ("fails_over_with_an_arbiter", Layout::TwoVoters, 1),
+];
 const MAX_CONCURRENT_RUNS: usize = 4;
 const ROUNDS: usize = 5;
 /// The simulated time within which a connected majority must make progress.
@@ -50,25 +57,33 @@ const SEEDS_ENV: &str = "ROADSTEAD_SEEDS";
 
 fn main() {
     let args: Vec<String> = std::env::args().skip(1).collect();
-    let is_filter = |arg: &&String| !arg.starts_with('-');
-    let mut filters = args.iter().filter(is_filter).peekable();
-    let is_selected = filters.peek().is_none() || filters.any(|filter| NAME.contains(filter));
-    if !is_selected || args.iter().any(|arg| arg == "--list" || arg == "--ignored") {
+    if args.iter().any(|arg| arg == "--list" || arg == "--ignored") {
         return;
     }
+    let filters = Vec::from_iter(args.iter().filter(|arg| !arg.starts_with('-')));
     let number = |name| std::env::var(name).ok()?.parse::<u64>().ok();
-    if let Some(seed) = number(SEED_ENV) {
-        println!("{}", simulate(seed));
-        return;
+    for (name, layout, default_seeds) in TESTS {
+        if !filters.is_empty() && !filters.iter().any(|filter| name.contains(filter.as_str())) {
+            continue;
+        }
+        if let Some(seed) = number(SEED_ENV) {
+            println!("{}", simulate(layout, seed));
+            return;
+        }
+        run_seeds(name, number(SEEDS_ENV).unwrap_or(default_seeds));
     }
+}
+
+/// Runs the test `name` with each seed up to `last_seed`.
+fn run_seeds(name: &str, last_seed: u64) {
     // Seed 1 runs twice, to check that a seed determines its run.
-    let seeds: Vec<u64> = (0..=number(SEEDS_ENV).unwrap_or(2)).collect();
+    let seeds: Vec<u64> = (0..=last_seed).collect();
     let mut lines = Vec::new();
     for seeds in seeds.chunks(MAX_CONCURRENT_RUNS) {
         std::thread::scope(|scope| {
             let start = |seed: &u64| {
                 let seed = (*seed).max(1);
-                scope.spawn(move || run_child(seed))
+                scope.spawn(move || run_child(name, seed))
             };
             let runs: Vec<_> = seeds.iter().map(start).collect();
             lines.extend(runs.into_iter().map(|run| run.join().unwrap()));
@@ -79,12 +94,13 @@ fn main() {
     for other in &lines[2..] {
         assert_ne!(trace(&lines[0]), trace(other), "the seed changes nothing");
     }
-    println!("test {NAME} ... ok");
+    println!("test {name} ... ok");
 }
 
 /// Runs one seed in a child process and returns its summary line, which ends with the trace hash.
-fn run_child(seed: u64) -> String {
+fn run_child(name: &str, seed: u64) -> String {
     let child = Command::new(std::env::current_exe().unwrap())
+        .arg(name)
         .env(SEED_ENV, seed.to_string())
         // Advance log time every second, so that receipts and grace periods expire during the run.
         .env("ROADSTEAD_TEST__TICK", "1000")
@@ -96,7 +112,7 @@ fn run_child(seed: u64) -> String {
     );
     assert!(
         child.status.success(),
-        "seed {seed} failed, run it with {SEED_ENV}={seed}:\n{out}\n{err}"
+        "seed {seed} failed, run it with {SEED_ENV}={seed} and the filter {name}:\n{out}\n{err}"
     );
     let line = out
         .lines()
@@ -137,7 +153,7 @@ impl Fault {
 
     fn inject(self, world: &World) {
         let node = self.node();
-        for other in NODES.into_iter().filter(|other| *other != node) {
+        for other in world.others(node) {
             match self {
                 Fault::Partition(_) => turmoil::partition(node, other),
                 Fault::DropInbound(_) => turmoil::partition_oneway(other, node),
@@ -152,7 +168,7 @@ impl Fault {
 
     fn heal(self, world: &World) {
         let node = self.node();
-        for other in NODES.into_iter().filter(|other| *other != node) {
+        for other in world.others(node) {
             turmoil::repair(node, other);
         }
         if let Fault::PowerLoss(_) = self {
@@ -190,43 +206,48 @@ async fn wait_for_pushes(ledger: &SharedLedger, nodes: &[&'static str], during: 
     );
 }
 
+/// Injects faults into three voters and a standby, one at a time.
+async fn run_rounds(world: &World, ledger: &SharedLedger) -> Result<(), Failure> {
+    for round in 0..ROUNDS {
+        let leader = world.leader().await;
+        let fault = match round {
+            0 => Fault::Partition(leader),
+            1 => Fault::PowerLoss(leader),
+            2 => Fault::PowerLoss("r2"),
+            _ => Fault::random(fastrand::choice(NODES).unwrap_or(leader)),
+        };
+        tracing::info!(?fault, leader, "a fault begins");
+        fault.inject(world);
+        let failover = tokio::time::timeout(PROGRESS_TIMEOUT, world.fail_over_from(fault.node()));
+        failover.await.map_err(|_| "no other node took over")?;
+        let others = world.others(fault.node());
+        wait_for_pushes(ledger, &others, &format!("{fault:?} with leader {leader}")).await;
+        tokio::time::sleep(Duration::from_millis(fastrand::u64(..5000))).await;
+        fault.heal(world);
+        wait_for_pushes(ledger, &NODES, &format!("the time after {fault:?}")).await;
+    }
+    Ok(())
+}
+
 /// Injects a series of faults under client traffic, checks the final state and returns a summary.
 async fn run_scenario(world: Arc<World>, ledger: SharedLedger) -> Result<String, Failure> {
-    while world.job_queues.lock().unwrap().len() < NODES.len() {
+    let nodes = world.layout.nodes();
+    while world.job_queues.lock().unwrap().len() < nodes.len() {
         tokio::time::sleep(POLL_INTERVAL).await;
     }
     let mut traffic = JoinSet::new();
-    for node in NODES {
+    for &node in nodes {
         traffic.spawn(run_push_loop(world.clone(), ledger.clone(), node));
         traffic.spawn(run_pull_loop(world.clone(), ledger.clone(), node));
         traffic.spawn(run_confirmed_read_loop(world.clone(), ledger.clone(), node));
         traffic.spawn(blobs::run_gc_loop(world.clone(), node));
     }
     let rounds = async {
-        wait_for_pushes(&ledger, &NODES, "the first minute").await;
-        for round in 0..ROUNDS {
-            let leader = world.leader().await;
-            let fault = match round {
-                0 => Fault::Partition(leader),
-                1 => Fault::PowerLoss(leader),
-                2 => Fault::PowerLoss("r2"),
-                _ => Fault::random(fastrand::choice(NODES).unwrap_or(leader)),
-            };
-            tracing::info!(?fault, leader, "a fault begins");
-            fault.inject(&world);
-            let failover =
-                tokio::time::timeout(PROGRESS_TIMEOUT, world.fail_over_from(fault.node()));
-            failover.await.map_err(|_| "no other node took over")?;
-            let others: Vec<_> = NODES
-                .into_iter()
-                .filter(|node| *node != fault.node())
-                .collect();
-            wait_for_pushes(&ledger, &others, &format!("{fault:?} with leader {leader}")).await;
-            tokio::time::sleep(Duration::from_millis(fastrand::u64(..5000))).await;
-            fault.heal(&world);
-            wait_for_pushes(&ledger, &NODES, &format!("the time after {fault:?}")).await;
+        wait_for_pushes(&ledger, nodes, "the first minute").await;
+        match world.layout {
+            Layout::ThreeVoters => run_rounds(&world, &ledger).await,
+            Layout::TwoVoters => two_voters::run_rounds(&world, &ledger).await,
         }
-        Ok::<(), Failure>(())
     };
     tokio::select! {
         ended = rounds => ended?,
@@ -243,7 +264,7 @@ async fn check_convergence(world: &World, ledger: &SharedLedger) -> Result<Strin
     let converged = async {
         loop {
             let mut states = BTreeSet::new();
-            for node in NODES {
+            for &node in world.layout.nodes() {
                 states.insert(
                     world
                         .run_on(node, |metadata| async move {
@@ -268,7 +289,7 @@ async fn check_convergence(world: &World, ledger: &SharedLedger) -> Result<Strin
         .iter()
         .map(|(tag, history)| (tag.clone(), history.acknowledged, history.attempted))
         .collect();
-    for node in NODES {
+    for &node in world.layout.nodes() {
         for (tag, acknowledged, attempted) in tags.clone() {
             let name = tag.clone();
             let read = world
@@ -300,7 +321,7 @@ async fn check_convergence(world: &World, ledger: &SharedLedger) -> Result<Strin
     ))
 }
 
-fn simulate(seed: u64) -> String {
+fn simulate(layout: Layout, seed: u64) -> String {
     mad_turmoil::rand::set_rng(StdRng::seed_from_u64(seed));
     let _clocks = mad_turmoil::time::SimClocksGuard::init();
     fastrand::seed(seed);
@@ -309,6 +330,7 @@ fn simulate(seed: u64) -> String {
     let scratch = PathBuf::from(env!("CARGO_TARGET_TMPDIR"))
         .join(format!("simulation-{}", std::process::id()));
     let world = Arc::new(World {
+        layout,
         scratch: scratch.clone(),
         files: blobs::disks(),
         ..World::default()
@@ -322,7 +344,7 @@ fn simulate(seed: u64) -> String {
         .rng_seed(seed)
         .enable_random_order()
         .build();
-    for name in NODES {
+    for &name in layout.nodes() {
         world.disks.lock().unwrap().insert(name, Kv::memory());
         let world = world.clone();
         sim.host(name, move || run_machine(world.clone(), name));

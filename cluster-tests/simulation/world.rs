@@ -28,10 +28,13 @@ use roadstead::util::telemetry::Metrics;
 use tokio::sync::{mpsc, oneshot, watch};
 
 use super::blobs::Disks;
+use super::bucket::Bucket;
 
 pub const REGIONS: [&str; 3] = ["r1", "r2", "r3"];
 /// Region r2 stores its blobs in a bucket that two nodes share.
 pub const NODES: [&str; 4] = ["r1", "r2", "r2b", "r3"];
+/// The third node of [`Layout::TwoVoters`].
+pub const LEARNER: &str = "r3";
 pub const POLL_INTERVAL: Duration = Duration::from_millis(100);
 const PORT: u16 = 5010;
 
@@ -48,15 +51,36 @@ pub fn address_of(node: &str) -> String {
     format!("{node}:{PORT}")
 }
 
-pub fn nodes_of(region: &str) -> impl Iterator<Item = &'static str> {
-    NODES
-        .into_iter()
-        .filter(move |node| region_of(node) == region)
+/// The nodes of a simulated cluster, and their roles.
+#[derive(Clone, Copy, Default, PartialEq, Eq)]
+pub enum Layout {
+    /// All of [`NODES`]: three voters and a standby.
+    #[default]
+    ThreeVoters,
+    /// Two voters with an arbiter, and a learner.
+    TwoVoters,
+}
+
+impl Layout {
+    pub fn nodes(self) -> &'static [&'static str] {
+        match self {
+            Layout::ThreeVoters => &NODES,
+            Layout::TwoVoters => &REGIONS,
+        }
+    }
+
+    pub fn nodes_of(self, region: &str) -> impl Iterator<Item = &'static str> {
+        let nodes = self.nodes().iter().copied();
+        nodes.filter(move |node| region_of(node) == region)
+    }
 }
 
 /// The state that survives a machine's crash.
 #[derive(Default)]
 pub struct World {
+    pub layout: Layout,
+    /// The arbiter's store.
+    pub bucket: Arc<Bucket>,
     pub disks: Mutex<BTreeMap<&'static str, Kv>>,
     /// The job queue of each running node.
     pub job_queues: Mutex<BTreeMap<&'static str, mpsc::UnboundedSender<Job>>>,
@@ -96,9 +120,15 @@ impl World {
         result_rx.await.ok()
     }
 
+    /// Returns every node but `node`.
+    pub fn others(&self, node: &str) -> Vec<&'static str> {
+        let nodes = self.layout.nodes().iter().copied();
+        nodes.filter(|other| *other != node).collect()
+    }
+
     pub async fn leader(&self) -> &'static str {
         loop {
-            for node in NODES {
+            for &node in self.layout.nodes() {
                 let leads = self.run_on(node, |metadata| async move {
                     metadata.status().leader == Some(metadata.identity().node())
                 });
@@ -161,7 +191,9 @@ fn connector() -> Connector {
 
 /// Runs one machine from power-on: a real cluster member with a simulated disk, clock and network.
 pub async fn run_machine(world: Arc<World>, name: &'static str) -> Result<(), Failure> {
-    let first = nodes_of(region_of(name)).next().ok_or("no region")?;
+    let first = world.layout.nodes_of(region_of(name)).next();
+    let first = first.ok_or("no region")?;
+    let has_arbiter = world.layout == Layout::TwoVoters;
     // A standby can join only an existing region, so it waits for the region's first node. Only
     // one node is down at a time.
     while name != first && !world.job_queues.lock().unwrap().contains_key(first) {
@@ -180,10 +212,13 @@ pub async fn run_machine(world: Arc<World>, name: &'static str) -> Result<(), Fa
         metrics: Metrics::new(),
         tasks: tasks.clone(),
         certificates: Certificates::Plain,
+        arbiter: has_arbiter.then(|| world.bucket.client(name)),
     };
     let place = MemberConfig {
         region: Some(region_of(name).parse()?),
-        role: if name == first {
+        role: if has_arbiter && name == LEARNER {
+            Role::Learner
+        } else if name == first {
             Role::Voter
         } else {
             Role::Standby
