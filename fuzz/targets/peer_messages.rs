@@ -311,6 +311,7 @@ const MESSAGES: &[fn(&[u8])] = &[
     only_decode::<pb::EndFirstFillResponse>,
     only_decode::<pb::VerifyArbiterRequest>,
     only_decode::<pb::VerifyArbiterResponse>,
+    only_decode::<pb::ArbiterStatus>,
 ];
 
 pub fn run(bytes: &[u8]) {
