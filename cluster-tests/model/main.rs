@@ -16,6 +16,7 @@
 //! - `normal.rs`, `search.rs`: state deduplication and the search.
 //! - `exhaustive.rs`, `injected_faults.rs`, `walks.rs`: the tests.
 //! - `bucket.rs`: a separate model of failover on a shared bucket.
+//! - `arbiter/`: a separate model of Raft with two voters and an arbiter.
 //!
 //! Not modeled:
 //! - Raft. There is a single log. Terms, elections and lost entries are left to openraft.
@@ -29,6 +30,7 @@
 //!   uses the age of the last tick (A8).
 
 mod apply;
+mod arbiter;
 mod bucket;
 mod convergence;
 mod exhaustive;
