@@ -37,6 +37,16 @@ export type AllowedActions = {
   roll_back: boolean;
 };
 
+export type ArbiterReport = {
+  blocked_pushes?: Array<string>;
+  holder: string | null;
+  location: string | null;
+  problem: string | null;
+  state: ArbiterState;
+};
+
+export type ArbiterState = "ready" | "held" | "unusable" | "pending" | "unused";
+
 export type AuditLog = {
   events: Array<Event>;
   gaps?: Array<string> | null;
@@ -424,6 +434,7 @@ export type DrillPlan = {
   region: string;
   scenario: Scenario;
   seconds: number;
+  stops_pushes?: boolean;
 };
 
 export type DrillRegion = {
@@ -457,6 +468,7 @@ export type DrillReport = {
   results?: Array<DrillCheckResult>;
   scenario: Scenario;
   seconds: number;
+  stops_pushes?: boolean;
   timeline: Array<DrillEvent>;
   unfinished?: DrillUnfinished | null;
   unmeasured_regions?: Array<string>;
@@ -477,6 +489,7 @@ export type DrillStarted = {
   region: string;
   scenario: Scenario;
   seconds: number;
+  stops_pushes?: boolean;
 };
 
 export type DrillUnfinished = "refused" | "aborted";
@@ -750,6 +763,7 @@ export type Images = {
 };
 
 export type Impact = {
+  arbiter?: ArbiterReport | null;
   awaited?: AwaitedImages | null;
   blocked_pulls?: Record<string, string>;
   blocked_pushes: Array<string>;
@@ -1831,6 +1845,7 @@ export type StateHash = {
 };
 
 export type Status = {
+  arbiter?: ArbiterReport | null;
   broken_links: Array<BrokenLink>;
   cluster_id: string;
   conditions: Array<Condition> | null;
@@ -1869,6 +1884,7 @@ export type Status = {
 export type StepResult = "passed" | "failed" | "not_tested";
 
 export type StoreLoss = {
+  arbiter?: ArbiterReport | null;
   awaited?: AwaitedImages | null;
   blocked_pulls?: Record<string, string>;
   blocked_pushes: Array<string>;
