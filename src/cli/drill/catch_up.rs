@@ -1,13 +1,7 @@
 //! Decides whether the regions of a drill have caught up after its fault. Performs no I/O.
 
-use crate::api::types::{ArbiterState, DrillPlan, State, Status, StatusReport};
+use crate::api::types::{DrillPlan, State, Status};
 use crate::cli::drill::partial::is_relayed;
-
-/// Returns whether the cluster has an arbiter with which either region could take over.
-pub fn has_ready_arbiter(report: &StatusReport) -> bool {
-    let arbiter = report.arbiter.as_ref();
-    arbiter.is_some_and(|arbiter| arbiter.state == ArbiterState::Ready)
-}
 
 /// Follows the statuses after the fault.
 #[derive(Default)]

@@ -25,7 +25,7 @@ use crate::api::types::{
     StatusReport,
 };
 use crate::cli::connection::{Connection, is_loopback};
-use crate::cli::drill::catch_up::{CatchUp, has_ready_arbiter};
+use crate::cli::drill::catch_up::CatchUp;
 use crate::cli::drill::cleanup::clean_up;
 use crate::cli::drill::evidence::{Evidence, stop_signal};
 use crate::cli::drill::failures::failures;
@@ -421,7 +421,12 @@ impl Drill<'_> {
     /// Waits until either region could fail again. An arbiter that stays unready fails the drill.
     async fn wait_for_arbiter(&self) {
         let deadline = Instant::now() + ARBITER_TIMEOUT;
-        while !self.status().await.as_ref().is_some_and(has_ready_arbiter) {
+        while !self
+            .status()
+            .await
+            .as_ref()
+            .is_some_and(preconditions::has_ready_arbiter)
+        {
             if Instant::now() > deadline {
                 let seconds = ARBITER_TIMEOUT.as_secs();
                 self.real_failure

@@ -2,14 +2,19 @@
 //! write nothing.
 
 use crate::api::endpoints::GetStatus;
-use crate::api::types::{DrillCheck, DrillPlan, DrillRequest};
-use crate::cli::drill::catch_up::has_ready_arbiter;
+use crate::api::types::{ArbiterState, DrillCheck, DrillPlan, DrillRequest, StatusReport};
 use crate::cli::drill::image_probe::Operation;
 use crate::cli::drill::plan::{ScenarioArgs, plan};
 use crate::cli::drill::probe::is_spared;
 use crate::cli::drill::schedule;
 use crate::cli::drill::servers::{Addresses, Server};
 use crate::client::{Client, Failure};
+
+/// Returns whether the cluster has an arbiter with which either region could take over.
+pub fn has_ready_arbiter(report: &StatusReport) -> bool {
+    let arbiter = report.arbiter.as_ref();
+    arbiter.is_some_and(|arbiter| arbiter.state == ArbiterState::Ready)
+}
 
 /// A drill whose preconditions have been checked. They hold if no check of `plan` has failed.
 pub struct Planned {
