@@ -33,12 +33,12 @@ async fn voters_with_different_stores_get_no_arbiter() {
     let status = eventually("the status has the reason", TIMEOUT, || async {
         let status = cluster.status(cluster.leader().await).await?;
         assert_ne!(status["arbiter"]["state"], "ready", "{status}");
-        let has_reason = status["arbiter"]["problem"]
-            .as_str()?
-            .contains("same store");
+        let has_reason = status["warnings"].to_string().contains("same store");
         has_reason.then_some(status)
     })
     .await;
+    let problem = status["arbiter"]["problem"].to_string();
+    assert!(problem.contains("different values"), "{status}");
     assert_eq!(status["failure_tolerance"], 0, "{status}");
     push(&cluster, 0, "both").await;
 }

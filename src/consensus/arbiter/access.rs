@@ -176,7 +176,7 @@ impl Access {
         object::read(self.writable_store()?, id).await.map(drop)
     }
 
-    /// Tries to delete an object that is not in use. One that remains does no harm.
+    /// Tries to delete an object that is not in use. Only an old copy of a disk could use it again.
     pub(super) async fn delete(&self, id: u64) {
         if let Ok(store) = self.store()
             && let Err(error) = object::delete(store, id).await
