@@ -54,7 +54,7 @@ faults! {
     OmitsArbiterCounter: "consensus::arbiter::record::tests::no_write_repeats_earlier_content",
     ReleasesArbiterWhileAlone: "consensus::arbiter::voter_tests::a_leader_stops_being_alone_before_it_releases",
     CountsLaggingReplies: "consensus::arbiter::voter_tests::a_release_needs_a_fresh_reply_with_the_whole_log",
-    CountsOldReplies: "consensus::arbiter::voter_tests::a_release_needs_a_fresh_reply_with_the_whole_log",
+    CountsOldReplies: "consensus::arbiter::acknowledgments::tests::only_a_fresh_reply_with_the_whole_log_confirms",
     AcceptsDigestMismatch: "blobs::tests::digest_mismatch_leaves_no_files",
     ServesDamagedBlocks: "blobs::tests::corrupt_block_is_never_served",
     // A local file counts as stored although its object is missing from the bucket.
