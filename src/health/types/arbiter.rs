@@ -61,7 +61,7 @@ impl fmt::Display for ArbiterReport {
         f.write_str(self.state.as_str())?;
         match (&self.holder, self.state) {
             (Some(holder), ArbiterState::Held) => write!(f, " by {holder}")?,
-            (Some(holder), _) => write!(f, ", last held by {holder}")?,
+            (Some(holder), _) => write!(f, ", held by {holder} when it was last read")?,
             (None, _) => {}
         }
         if let Some(location) = &self.location {

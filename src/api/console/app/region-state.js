@@ -227,5 +227,5 @@ export function describeArbiter({ state, holder, blocked_pushes: blocked = [] })
   }
   if (state === 'held') return `${holder} holds the arbiter, so the other region cannot take over.`;
   if (state === 'unused') return 'The arbiter is unused. It needs exactly two voters that have the setting.';
-  return `The arbiter is ${state === 'pending' ? 'not ready yet' : state}${holder ? `, and was last held by ${holder}` : ''}. Pushes can stop if a region fails.`;
+  return `The arbiter is ${state === 'pending' ? 'not ready yet' : state}${holder ? `, and ${holder} held it when it was last read` : ''}. Pushes can stop if a region fails.`;
 }
