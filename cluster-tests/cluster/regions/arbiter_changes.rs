@@ -4,6 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::arbiter::{TIMEOUT, pull, push, wait_until_redundant};
+use tokio::task::JoinSet;
+
 use crate::harness::client::Image;
 use crate::harness::cluster::Cluster;
 use crate::harness::cluster::arbiter::arbiter_env;
@@ -76,7 +78,9 @@ async fn the_setting_can_be_added_to_and_removed_from_a_running_cluster() {
 async fn a_third_voter_joins_and_leaves_without_a_failed_push() {
     let mut cluster = Cluster::start_with_arbiter(&[FAST_TICKS]).await;
     let is_done = Arc::new(AtomicBool::new(false));
-    let pushes = tokio::spawn({
+    // In a task of its own, because the commands below block this one.
+    let mut pushes = JoinSet::new();
+    pushes.spawn({
         let (client, is_done) = (cluster.client(0), is_done.clone());
         async move {
             let mut tags = Vec::new();
@@ -97,7 +101,7 @@ async fn a_third_voter_joins_and_leaves_without_a_failed_push() {
     cluster.wait_for_exit(third, TIMEOUT).await;
     cluster.wait_for_arbiter(0, "ready").await;
     is_done.store(true, Ordering::Relaxed);
-    let tags = pushes.await.unwrap();
+    let tags = pushes.join_next().await.unwrap().unwrap();
 
     wait_until_redundant(&cluster).await;
     cluster.kill(0);
