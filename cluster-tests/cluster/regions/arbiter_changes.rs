@@ -3,9 +3,9 @@
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::arbiter::{TIMEOUT, pull, push, wait_until_redundant};
 use tokio::task::JoinSet;
 
+use super::arbiter::{TIMEOUT, pull, push, wait_until_redundant};
 use crate::harness::client::Image;
 use crate::harness::cluster::Cluster;
 use crate::harness::cluster::arbiter::arbiter_env;
