@@ -254,12 +254,19 @@ impl StatusInputs {
             && !self.is_stopping(id)
     }
 
+    /// Returns whether the node is a promoted standby that does not store blobs yet.
+    fn is_taking_over(&self, id: NodeId) -> bool {
+        let storage = || self.statuses.get(&id)?.health.as_ref()?.storage.as_ref();
+        storage().is_some_and(|storage| storage.is_taking_over)
+    }
+
     /// Returns the regions that can store the blobs of a push now.
     pub fn storing_regions(&self, regions: &[Region]) -> BTreeSet<&RegionName> {
         let can_store = |node: &&NodeInfo| {
             node.keeps_blobs()
                 && !node.draining
                 && self.is_working(node.id)
+                && !self.is_taking_over(node.id)
                 && !self
                     .statuses
                     .get(&node.id)

@@ -517,6 +517,9 @@ fn share_storage_health(member: &Member, registry: Option<&Registry>) {
         StorageHealth {
             stalled_blob_volume: blob_volume.as_ref().map(stalled_path).unwrap_or_default(),
             stalled_metadata_volume: stalled_path(&metadata_volume),
+            is_taking_over: backend
+                .as_ref()
+                .is_some_and(|backend| backend.is_taking_over()),
             bucket_failing: backend.is_some_and(|backend| !backend.accepts_pushes()),
         }
     });

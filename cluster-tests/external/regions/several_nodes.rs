@@ -12,7 +12,7 @@ use serde_json::json;
 use crate::harness::admin::put_policy;
 use crate::harness::client::Image;
 use crate::harness::cluster::Cluster;
-use crate::harness::commands::{output_text, roadstead};
+use crate::harness::commands::{output_text, roadstead, run_line};
 use crate::harness::containerd::Containerd;
 use crate::harness::layouts::Layout;
 use crate::harness::load::Load;
@@ -131,6 +131,24 @@ async fn standby_serves_requests_and_takes_over() {
     cluster.kill(0);
     cluster.kill(2);
     pull(&cluster, 1, &images).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_push_that_accepts_one_replica_does_not_wait_for_a_takeover() {
+    let objects = TestObjectStore::s3().await;
+    let long_takeover = [("ROADSTEAD_TEST__SETTLE_AFTER_TAKE_OVER", "600000")];
+    let (mut cluster, [standby]) = cluster_with(&objects, &long_takeover).await;
+    run_line(
+        &cluster,
+        "policy set several regions=r1,r2 on-unmet=accept",
+        true,
+    );
+    cluster.kill(1);
+    wait_for_role(&cluster, standby, "voter").await;
+    for (i, tag) in [(0, "other-region"), (standby, "same-region")] {
+        let images = [push(&cluster, i, tag).await];
+        pull(&cluster, 0, &images).await;
+    }
 }
 
 /// Simulates a stall of the blob volume of node `i` for `duration`, or ends it if that is zero.

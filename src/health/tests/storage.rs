@@ -151,6 +151,17 @@ fn stalled_node_does_not_claim_that_there_is_no_leader() {
 }
 
 #[test]
+fn a_standby_that_is_taking_over_stores_no_push() {
+    let mut inputs = three_regions(&[1, 2, 3]);
+    assert_eq!(inputs.storing_regions(&inputs.evaluate().regions).len(), 3);
+    health_of(&mut inputs, 2).storage = Some(StorageHealth {
+        is_taking_over: true,
+        ..StorageHealth::default()
+    });
+    assert_eq!(inputs.storing_regions(&inputs.evaluate().regions).len(), 2);
+}
+
+#[test]
 fn redacted_status_names_no_directory() {
     let mut inputs = with_stalled_blobs(3);
     inputs.is_for_admin = false;

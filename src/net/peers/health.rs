@@ -70,6 +70,11 @@ impl Peers {
             && !storage.bucket_failing
     }
 
+    /// Returns whether `node` is a promoted standby that does not store blobs yet.
+    pub(crate) fn is_taking_over(&self, node: NodeId) -> bool {
+        self.storage_health(node).is_taking_over
+    }
+
     /// Returns whether `node` reports that writes to its metadata volume hang.
     pub(crate) fn has_stalled_metadata(&self, node: NodeId) -> bool {
         !self.storage_health(node).stalled_metadata_volume.is_empty()

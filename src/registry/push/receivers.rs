@@ -19,7 +19,9 @@ impl Replicator {
     /// Returns whether a node, which may be this one, may be reachable and has working storage.
     pub(super) fn can_receive(&self, node: NodeId) -> bool {
         let peers = &self.node.peers;
-        (node == self.node.id() || peers.may_be_reachable(node)) && peers.can_store(node)
+        (node == self.node.id() || peers.may_be_reachable(node))
+            && peers.can_store(node)
+            && !peers.is_taking_over(node)
     }
 
     /// Returns whether two of the `eligible` regions share a store.

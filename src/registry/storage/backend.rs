@@ -9,6 +9,7 @@
 //! runs a release that reports none.
 
 use std::io;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
@@ -46,6 +47,7 @@ pub(crate) struct StorageBackend {
     pub(super) bucket_access: Access,
     /// On a standby, the state of the bucket as the region's active node last reported it.
     active_store_status: Mutex<Option<StoreStatus>>,
+    is_taking_over: AtomicBool,
 }
 
 impl StorageBackend {
@@ -63,6 +65,7 @@ impl StorageBackend {
             scrub_state: scrub_state.clone(),
             bucket_access,
             active_store_status: Mutex::default(),
+            is_taking_over: AtomicBool::new(false),
         })
     }
 
@@ -172,6 +175,11 @@ impl StorageBackend {
         Some(observed.unwrap_or(store))
     }
 
+    /// Returns whether this node has been promoted, and still waits before it stores blobs.
+    pub fn is_taking_over(&self) -> bool {
+        self.is_taking_over.load(Ordering::Relaxed)
+    }
+
     /// Applies the role that the replicated state assigns to this node, until the node stops.
     pub fn start_following_role(self: &Arc<Self>, role: Loop) {
         role.starting_now()
@@ -189,10 +197,12 @@ impl StorageBackend {
         if should_be_active && !self.node.is_active() {
             tracing::info!("failover: this node is taking over its region's blobs");
             let tuning = self.node.metadata.tuning();
+            self.is_taking_over.store(true, Ordering::Relaxed);
             tokio::time::sleep(tuning.takeover_delay.max(tuning.bucket_lease)).await;
             if matches!(self.should_be_active(), Ok(true)) {
                 self.node.blobs.set_active(true);
             }
+            self.is_taking_over.store(false, Ordering::Relaxed);
         } else if !should_be_active && self.node.is_active() {
             self.node.blobs.set_active(false);
             // A node that has not joined yet, or was removed, has no record and no successor.
