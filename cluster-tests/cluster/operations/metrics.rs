@@ -31,7 +31,7 @@ async fn exported_and_documented_metrics_match() {
         ("ROADSTEAD_OPS__USAGE_METRICS", "true"),
         ("ROADSTEAD_TEST__STATUS_MINUTE", "4000"),
     ];
-    let cluster = Cluster::start_with(2, &env).await;
+    let cluster = Cluster::start_with_arbiter(&env).await;
     cluster.wait_healthy(TIMEOUT).await;
     let image = Image::small("measured");
     let pushed = cluster.client(0).push("measured/app", "v1", &image).await;
