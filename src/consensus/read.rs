@@ -99,11 +99,23 @@ pub struct Read<T> {
 struct Confirmations {
     has_succeeded: bool,
     failing_since: Option<Duration>,
+    /// Since when every failed renewal has also found an obstacle to a failover.
+    obstructed_since: Option<Duration>,
 }
 
 impl Confirmations {
     fn record_success(&mut self) {
         (self.has_succeeded, self.failing_since) = (true, None);
+        self.obstructed_since = None;
+    }
+
+    /// Records whether a failed lease renewal has found an obstacle to a failover.
+    fn record_obstacle(&mut self, has_obstacle: bool, now: Duration) {
+        self.obstructed_since = has_obstacle.then_some(self.obstructed_since.unwrap_or(now));
+    }
+
+    fn are_obstructed_for(&self, duration: Duration, now: Duration) -> bool {
+        self.obstructed_since.is_some_and(|at| now >= at + duration)
     }
 
     /// Records a failed lease renewal that began at `started_at`.
@@ -263,6 +275,19 @@ impl ReadPath {
         let metrics = self.node.raft_metrics();
         let voters = || metrics.membership_config.voter_ids().map(NodeId);
         voters().filter(|id| *id != self.node.id()).count() > voters().count() / 2
+    }
+
+    /// Returns why this node cannot take over from the other of two voters, if that has lasted longer
+    /// than a failover takes, no leader has confirmed the node since, and the other is not returning.
+    pub fn lasting_failover_obstacle(&self) -> Option<&'static str> {
+        let now = self.node.clock.now();
+        let is_lasting = self
+            .confirmations()
+            .are_obstructed_for(self.failover_time, now);
+        if !is_lasting || self.may_reach_majority() {
+            return None;
+        }
+        self.node.failover_obstacle()
     }
 
     /// Returns the reason why waiting for a confirmation is pointless, if it is, and the next step.
@@ -432,7 +457,10 @@ impl ReadPath {
                 self.confirmations().record_success();
             } else {
                 let now = self.node.clock.now();
-                self.confirmations().record_failure(started_at, now);
+                let has_obstacle = self.node.failover_obstacle().is_some();
+                let mut confirmations = self.confirmations();
+                confirmations.record_failure(started_at, now);
+                confirmations.record_obstacle(has_obstacle, now);
             }
             tokio::select! {
                 () = self.node.stop.cancelled() => return,
@@ -579,5 +607,18 @@ mod tests {
         confirmations.record_failure(secs(10), secs(100));
         assert!(!confirmations.have_failed_for(FAILOVER_TIME, secs(106)));
         assert!(confirmations.have_failed_for(FAILOVER_TIME, secs(107)));
+    }
+
+    #[test]
+    fn only_an_uninterrupted_obstacle_outlasts_a_failover() {
+        let mut confirmations = Confirmations::default();
+        confirmations.record_obstacle(true, secs(10));
+        confirmations.record_obstacle(false, secs(11));
+        confirmations.record_obstacle(true, secs(12));
+        confirmations.record_obstacle(true, secs(19));
+        assert!(!confirmations.are_obstructed_for(FAILOVER_TIME, secs(19)));
+        assert!(confirmations.are_obstructed_for(FAILOVER_TIME, secs(20)));
+        confirmations.record_success();
+        assert!(!confirmations.are_obstructed_for(FAILOVER_TIME, secs(60)));
     }
 }

@@ -217,7 +217,11 @@ impl Metadata {
         let placement = Arc::new(placement);
         let proposer = Proposer::new(node.clone(), leader.clone(), placement.clone());
         let proposer = Arc::new(proposer);
-        let writes = Arc::new(WritePath::new(node.clone(), proposer.clone()));
+        let writes = Arc::new(WritePath::new(
+            node.clone(),
+            proposer.clone(),
+            reads.clone(),
+        ));
         let migration = Migration::new(node.clone(), writes.clone(), placement.clone());
         let migration = Arc::new(migration);
         let compactor = Arc::new(Compactor::new(node.clone(), snapshot_sender.clone()));

@@ -182,6 +182,11 @@ impl Metadata {
         self.inner.node.check_not_halted()
     }
 
+    /// Fails if the arbiter has refused this node for longer than a failover takes.
+    pub(crate) fn check_failover(&self) -> Result<(), Error> {
+        self.inner.writes.check_failover()
+    }
+
     /// Returns the log entry that this node cannot apply.
     pub(crate) fn halt(&self) -> Option<Halt> {
         self.inner.node.state.halt().borrow().clone()

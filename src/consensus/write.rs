@@ -19,6 +19,7 @@ use crate::consensus::error::Error;
 use crate::consensus::in_flight::InFlight;
 use crate::consensus::leader::propose::{Proposed, Proposer};
 use crate::consensus::node::{LogState, RaftNode, STALLED};
+use crate::consensus::read::ReadPath;
 use crate::model::proto::peer::v1 as peer;
 use crate::model::proto::peer::v1::propose_response::Result as Proposal;
 use crate::model::proto::state::v1 as pb;
@@ -99,6 +100,10 @@ fn stalled() -> Error {
     Error::Unavailable(STALLED.to_owned())
 }
 
+fn obstructed(obstacle: &str) -> Error {
+    Error::Unavailable(format!("this region accepts no writes, because {obstacle}"))
+}
+
 /// The result of one attempt to propose a command.
 enum Attempt {
     Decided(pb::Outcome),
@@ -113,6 +118,8 @@ pub(crate) struct WritePath {
     node: Arc<RaftNode>,
     /// Takes the commands while this node is the leader.
     proposer: Arc<Proposer>,
+    /// Knows for how long no leader has confirmed this node.
+    reads: Arc<ReadPath>,
     boot_applied: watch::Sender<bool>,
     in_flight: Mutex<InFlight>,
     /// Whether a task is currently proposing the list of abandoned requests.
@@ -120,10 +127,11 @@ pub(crate) struct WritePath {
 }
 
 impl WritePath {
-    pub fn new(node: Arc<RaftNode>, proposer: Arc<Proposer>) -> Self {
+    pub fn new(node: Arc<RaftNode>, proposer: Arc<Proposer>, reads: Arc<ReadPath>) -> Self {
         WritePath {
             node,
             proposer,
+            reads,
             boot_applied: watch::Sender::new(false),
             in_flight: Mutex::default(),
             is_abandoning: Mutex::new(false),
@@ -156,6 +164,7 @@ impl WritePath {
 
     async fn run(self: Arc<Self>, body: Body, budget: Budget) -> Result<pb::Outcome, Error> {
         self.node.check_not_halted()?;
+        self.check_failover()?;
         // Another node could commit the write, but this node could not apply it.
         let booted = self.node.volume.guard(self.wait_for_boot(budget)).await;
         booted.map_err(|_| stalled())??;
@@ -227,10 +236,18 @@ impl WritePath {
     /// Returns the error of a write that was never proposed. If this node cannot take over from the
     /// other of two voters, the cause of that replaces `symptom`.
     fn unavailable(&self, symptom: &str) -> Error {
-        Error::Unavailable(match self.node.failover_obstacle() {
-            Some(obstacle) => format!("this region accepts no writes, because {obstacle}"),
-            None => symptom.to_owned(),
-        })
+        match self.node.failover_obstacle() {
+            Some(obstacle) => obstructed(obstacle),
+            None => Error::Unavailable(symptom.to_owned()),
+        }
+    }
+
+    /// Fails if the arbiter has refused this node for so long that a write need not wait for a failover.
+    pub fn check_failover(&self) -> Result<(), Error> {
+        match self.reads.lasting_failover_obstacle() {
+            Some(obstacle) => Err(obstructed(obstacle)),
+            None => Ok(()),
+        }
     }
 
     /// Waits until this boot's `Boot` entry has been applied.

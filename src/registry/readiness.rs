@@ -39,6 +39,11 @@ impl Registry {
         Ok(self.metadata().check_writes()?)
     }
 
+    /// Fails if the arbiter has refused this node for longer than a failover takes.
+    pub(crate) fn check_failover(&self) -> Result<(), Error> {
+        Ok(self.metadata().check_failover()?)
+    }
+
     /// Returns whether a client is sending an upload to this node, or is between two requests of one.
     pub(crate) fn has_active_uploads(&self) -> bool {
         self.inner.uploads.sessions.any_is_active()

@@ -140,6 +140,10 @@ fn check_available(
     }
     if !context.request.method.is_safe() {
         context.registry.check_writes()?;
+        // A running upload continues, because the other region may return before its manifest arrives.
+        if matches!(route, Route::StartUpload(_) | Route::PutManifest(..)) {
+            context.registry.check_failover()?;
+        }
         if !matches!(route, Route::CancelUpload(..) | Route::PutManifest(..)) {
             repository.check_not_frozen()?;
         }

@@ -37,6 +37,7 @@ use crate::model::proto::peer::v1 as peer;
 use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{Node, NodeId, Role};
 use crate::net::peers::{Connector, Peers};
+use crate::util::budget::Budget;
 use crate::util::clock::Clock;
 use crate::util::conditional_store::WriteError;
 use crate::util::tasks::Tasks;
@@ -321,6 +322,35 @@ async fn a_candidate_loses_until_the_holder_releases_the_arbiter() {
     node.set_record(&released).await;
     assert!(node.wins_election().await);
     assert_eq!(node.record().await.holder(), Some(node.id()));
+    node.stop().await;
+}
+
+#[tokio::test(start_paused = true)]
+async fn writes_fail_immediately_once_a_refusal_has_outlasted_a_failover() {
+    // Longer than the interval of the reads of the object.
+    const NOTICE_TIME: Duration = Duration::from_secs(10);
+    let node = Fixture::start().await;
+    node.follow().await;
+    sleep(VOTE_HOLD).await;
+    let held = node.record().await.held_by(node.successor(), None);
+    node.set_record(&held).await;
+    sleep(NOTICE_TIME).await;
+    assert!(node.metadata.failover_obstacle().is_some());
+    assert!(node.metadata.check_failover().is_ok());
+
+    let election_timeout = node.metadata.inner.node.raft.config().election_timeout_max;
+    tokio::time::advance(2 * Duration::from_millis(election_timeout)).await;
+    sleep(NOTICE_TIME).await;
+    let budget = Budget::default();
+    let probe = pb::command::Body::Probe(pb::Probe {});
+    let error = node.metadata.commit(probe, budget).await.unwrap_err();
+    assert!(error.to_string().contains("holds the arbiter"), "{error}");
+    assert!(!budget.is_spent());
+
+    node.set_record(&held.released_by(node.successor(), None))
+        .await;
+    sleep(NOTICE_TIME).await;
+    assert!(node.metadata.check_failover().is_ok());
     node.stop().await;
 }
 
