@@ -110,6 +110,8 @@ pub(crate) const VERSION_WITH_SAFE_DEFAULTS: u32 = 19;
 
 /// Two voters can have an arbiter.
 pub(crate) const VERSION_WITH_ARBITER: u32 = 19;
+/// A voter that is down does not prevent the maintenance of a learner.
+pub(crate) const VERSION_WITH_LEARNER_MAINTENANCE: u32 = 19;
 
 /// Every command is protobuf. Before, some are [JSON](crate::state::machine::json_commands).
 pub(crate) const VERSION_WITH_PROTOBUF_COMMANDS: u32 = 19;

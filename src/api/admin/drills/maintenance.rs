@@ -12,7 +12,8 @@ use crate::api::types;
 use crate::api::types::{
     EndMaintenanceQuery, Maintenance, MaintenanceRequest, Region, Status, TurnQuery, WithEffects,
 };
-use crate::health::StatusInputs;
+use crate::health::{Outage, StatusInputs};
+use crate::model::conditions::abridged;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::rollout::{turn_id, turn_revision};
@@ -100,7 +101,7 @@ async fn start(
     ))
 }
 
-/// Describes the pushes and pulls that fail while the nodes of `region` are stopped.
+/// Describes the writes and pulls that fail while the nodes of `region` are stopped.
 fn effects_of_stop(inputs: &StatusInputs, region: &str) -> Vec<String> {
     let outage = inputs.outage_of(region);
     let blobs = inputs
@@ -113,14 +114,34 @@ fn effects_of_stop(inputs: &StatusInputs, region: &str) -> Vec<String> {
              `roadstead risk --lose {region}`"
         )
     });
-    let pushes = inputs.pushes_stopped_by(&inputs.evaluate().regions, &[outage]);
-    let pushes =
-        pushes.map(|prefixes| format!("while {region} is stopped, pushes to {prefixes} fail"));
+    let writes = if inputs.has_quorum_without(&outage.nodes) {
+        let pushes = inputs.pushes_stopped_by(&inputs.evaluate().regions, &[outage]);
+        pushes.map(|prefixes| format!("while {region} is stopped, pushes to {prefixes} fail"))
+    } else {
+        Some(describe_quorum_loss(inputs, region))
+    };
     pulls
         .into_iter()
-        .chain(pushes)
+        .chain(writes)
         .chain(inputs.consumer_warnings(region))
         .collect()
+}
+
+/// Describes the requests that fail while the cluster has no quorum without `region`.
+fn describe_quorum_loss(inputs: &StatusInputs, region: &str) -> String {
+    let cause = match inputs.arbiter_state() {
+        _ if inputs.raft.voters.len() != 2 => "the cluster has no quorum without it".to_owned(),
+        None | Some(types::ArbiterState::Unused) => "the two voters have no arbiter".to_owned(),
+        Some(state) => format!("the arbiter is {}", state.as_str()),
+    };
+    let linearizable = Vec::from_iter(inputs.linearizable_prefixes.iter().map(String::as_str));
+    let tag_reads =
+        abridged(&linearizable).map(|prefixes| format!("; tag reads of {prefixes} fail too"));
+    format!(
+        "while {region} is stopped, all writes fail, including pushes, deletions, blocks and \
+         account changes, because {cause}{}",
+        tag_reads.unwrap_or_default()
+    )
 }
 
 /// Fails if the cluster cannot spare `region` because of a failure elsewhere. This uses the live
@@ -177,11 +198,20 @@ fn has_failed(region: &Region) -> bool {
 
 /// Describes the guarantee that would break if `region` stopped in addition to the failed regions.
 fn danger_without(inputs: &StatusInputs, status: &Status, region: &str) -> Option<String> {
-    let outage = inputs.outage_of(region);
-    if !inputs.keeps_quorum(&status.regions, &outage) {
+    let (now, outage) = (Outage::default(), inputs.outage_of(region));
+    let is_voter = inputs
+        .raft
+        .voters
+        .iter()
+        .any(|id| outage.nodes.contains(id));
+    // A quorum that is already lost needs every voter to return, but no learner.
+    if !inputs.keeps_quorum(&status.regions, &outage)
+        && (is_voter || inputs.keeps_quorum(&status.regions, &now))
+    {
         return Some("the other voters would have no quorum".to_owned());
     }
-    let blocked = inputs.blocked_pushes(&status.regions, &outage);
+    let already_blocked = inputs.blocked_pushes(&status.regions, &now);
+    let blocked = &inputs.blocked_pushes(&status.regions, &outage) - &already_blocked;
     let mut policies = inputs.policies.iter();
     // A policy that allows none of the failed regions is as safe as in a healthy cluster.
     let is_affected = |policy: &AckPolicy| {
@@ -229,7 +259,10 @@ async fn stop(
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::health::tests::{placement, policy, with_learner};
+    use crate::health::tests::{
+        hold_arbiter, info, lose_arbiter, placement, policy, with_arbiter, with_learner,
+    };
+    use crate::model::topology::{NodeId, Role};
 
     #[test]
     fn failure_elsewhere_blocks_maintenance_only_if_a_guarantee_is_at_stake() {
@@ -254,5 +287,48 @@ mod tests {
         let mut inputs = with_learner(&[1, 2, 3]);
         inputs.placements.push(placement(&[2, 4], 1, 50));
         assert!(!is_allowed(&inputs), "the last reachable replica");
+    }
+
+    #[test]
+    fn the_loss_of_the_quorum_stops_all_writes() {
+        let mut inputs = with_arbiter(&[1, 2]);
+        assert_eq!(effects_of_stop(&inputs, "r1").concat(), "");
+        lose_arbiter(&mut inputs, 2);
+        let effects = effects_of_stop(&inputs, "r1").concat();
+        assert!(effects.contains("all writes fail"), "{effects}");
+        assert!(effects.ends_with("the arbiter is unusable"), "{effects}");
+
+        inputs.raft.has_arbiter = false;
+        for status in inputs.statuses.values_mut() {
+            status.arbiter = None;
+        }
+        inputs.linearizable_prefixes.insert("prod".to_owned());
+        let effects = effects_of_stop(&inputs, "r1").concat();
+        assert!(
+            effects.ends_with("no arbiter; tag reads of prod fail too"),
+            "{effects}"
+        );
+    }
+
+    #[test]
+    fn a_learner_can_stop_beside_the_holder_unless_more_pushes_would_fail() {
+        let is_allowed =
+            |inputs: &StatusInputs, region: &str| check_other_regions(inputs, region).is_ok();
+        let mut inputs = with_arbiter(&[2, 3]);
+        let mut learner = info(3, "r3");
+        learner.role = Role::Learner;
+        inputs
+            .placement_rules
+            .data_regions
+            .insert(learner.region.clone());
+        inputs.nodes.push(learner);
+        inputs.raft.leader = Some(NodeId(2));
+        hold_arbiter(&mut inputs, 2, 2);
+        assert!(is_allowed(&inputs, "r3"));
+        assert!(!is_allowed(&inputs, "r2"), "the holder");
+        inputs.policies.push(policy("eu", "r1,r2"));
+        assert!(is_allowed(&inputs, "r3"), "these pushes already fail");
+        inputs.policies.push(policy("team", "*"));
+        assert!(!is_allowed(&inputs, "r3"), "the second replica");
     }
 }

@@ -1,8 +1,8 @@
 //! Tracks the region that is out of service for maintenance or a drill.
 //!
 //! Invariants:
-//! - Maintenance cannot start while another region is in maintenance or draining, or if the voters
-//!   that are not down would have no quorum.
+//! - Maintenance cannot start while another region is in maintenance or draining. That of a voter
+//!   also cannot start if the other voters that are not down would have no quorum.
 //! - Maintenance expires after the requested time, so a caller that crashes cannot block others.
 //!
 //! A *drill* is a rehearsed outage of one region. A node is *draining* while it is being prepared
@@ -23,7 +23,11 @@ fn obstacle<'a>(nodes: &'a [NodeInfo], region: &str, version: u32) -> Option<&'a
     let others = || nodes.iter().filter(|node| node.region.as_str() != region);
     let voters = nodes.iter().filter(|node| node.role.votes()).count();
     let remaining = others().filter(|node| node.role.votes() && !node.gone);
-    let lacks_quorum = remaining.count() <= voters / 2;
+    let is_voter = nodes
+        .iter()
+        .any(|node| node.region.as_str() == region && node.role.votes());
+    let affects_quorum = is_voter || version < version::VERSION_WITH_LEARNER_MAINTENANCE;
+    let lacks_quorum = affects_quorum && remaining.count() <= voters / 2;
     let is_needed = |node: &NodeInfo| {
         version < version::VERSION_WITH_QUORUM_MAINTENANCE || node.role.votes() && lacks_quorum
     };

@@ -93,6 +93,19 @@ fn gone_learner_does_not_prevent_maintenance_from_version_14() {
 }
 
 #[test]
+fn gone_voter_does_not_prevent_maintenance_of_a_learner_from_version_19() {
+    for (version, is_allowed) in [(18, false), (19, true)] {
+        let mut replica = Replica::with_version(version);
+        let role = |id| if id == 3 { Role::Learner } else { Role::Voter };
+        replica.set_members(&[1, 2], &[1, 2, 3].map(|id| (id, id, role(id))));
+        replica.propose(1, Body::Gone(pb::Gone { node: 2 }));
+        assert!(refusal(replica.propose(1, start("r1", "a", 60))).contains("region r2"));
+        let outcome = replica.propose(1, start("r3", "a", 60));
+        assert_eq!(is_done(&outcome), is_allowed, "{outcome:?}");
+    }
+}
+
+#[test]
 fn keeps_latest_drill_reports() {
     const LIMIT: usize = crate::state::machine::members::drills::MAX_DRILL_REPORTS;
     let mut replica = Replica::new();
