@@ -10,8 +10,10 @@
 use std::io::IsTerminal;
 use std::net::SocketAddr;
 
-use crate::api::endpoints::{CancelJoins, CreateJoinToken, ListRegions, SetPolicy};
-use crate::api::types::{ExpectedFill, JoinInvitation, JoinTokenRequest, PolicyValues};
+use crate::api::endpoints::{CancelJoins, CreateJoinToken, GetPolicy, ListRegions, SetPolicy};
+use crate::api::types::{
+    ExpectedFill, JoinInvitation, JoinTokenRequest, PolicyPreviewQuery, PolicyValues,
+};
 use crate::cli::images::risk::{current_impact, render_images};
 use crate::cli::output::Format;
 use crate::cli::region::tolerance::render_tolerance;
@@ -136,7 +138,7 @@ pub async fn run(args: Args, client: &Client, format: Format) -> Result<(), Fail
     let needs_policy_choice = regions.after == 2 && regions.before < 2 && !dry_run;
     let on_unmet = match on_unmet {
         Some(chosen) => Some(chosen),
-        None if needs_policy_choice && format == Format::Table => prompt_on_unmet()?,
+        None if needs_policy_choice && format == Format::Table => prompt_on_unmet(client).await?,
         None => None,
     };
     match on_unmet.filter(|_| !dry_run) {
@@ -155,9 +157,16 @@ enum OnUnmet {
 }
 
 /// Prompts for the `on-unmet` policy. Returns `None` if stdin is not a terminal, since the policy
-/// can also be set later.
-fn prompt_on_unmet() -> Result<Option<OnUnmet>, Failure> {
+/// can also be set later, or if the policy is already set.
+async fn prompt_on_unmet(client: &Client) -> Result<Option<OnUnmet>, Failure> {
     if !std::io::stdin().is_terminal() {
+        return Ok(None);
+    }
+    let request = GetPolicy {
+        prefix: "*".to_owned(),
+        query: PolicyPreviewQuery::default(),
+    };
+    if client.send(request).await?.set.contains_key("on-unmet") {
         return Ok(None);
     }
     let question = "\nIf one of the two regions is down, should pushes wait (hold), or succeed with a single replica \

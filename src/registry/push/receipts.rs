@@ -157,6 +157,18 @@ impl PushReceipts {
     }
 }
 
+/// Returns the advice that ends the error of a push under `on-unmet=hold`. `set_by` is the prefix
+/// that has set the policy, where a value on `*` would have no effect.
+fn on_unmet_remedy(accepts_unmet: bool, set_by: Option<&str>) -> Option<String> {
+    (!accepts_unmet).then(|| {
+        format!(
+            "; to accept fewer replicas, an administrator can run `roadstead policy set '{}' \
+             on-unmet=accept`",
+            set_by.unwrap_or("*")
+        )
+    })
+}
+
 impl Replicator {
     /// Adds this node's receipts. Returns false if its bucket failed or did not respond within
     /// `timeout`.
@@ -300,10 +312,20 @@ impl Replicator {
                         "replication is not making progress; push again later, and check `roadstead status` for a full disk"
                     }
                 };
+                let has_replica =
+                    |blob: &Descriptor| !receipts.regions(&blob.digest, &regions).is_empty();
+                // Without a quorum, the policy can neither be set nor let the push succeed.
+                let would_be_accepted = in_flight.is_empty()
+                    && missing.iter().all(has_replica)
+                    && self.node.metadata.is_fresh();
+                let accept = self.node.view().policy(&repository.into())?.accept_unmet;
+                let remedy = on_unmet_remedy(accept.value, accept.from.as_deref())
+                    .filter(|_| would_be_accepted);
                 return Err(Error::Unavailable(format!(
-                    "{} of {} blobs are stored in fewer than {needed} regions: {reason}",
+                    "{} of {} blobs are stored in fewer than {needed} regions: {reason}{}",
                     missing.len(),
-                    blobs.len()
+                    blobs.len(),
+                    remedy.unwrap_or_default()
                 )));
             }
             waiting.get_or_insert_with(|| self.node.metrics.hold());
@@ -462,5 +484,13 @@ mod tests {
         respond.send(vec![receipt(3)]).unwrap();
         assert!(add.now_or_never().is_some());
         assert_eq!(receipts.into_receipts(), [receipt(2), receipt(3)]);
+    }
+
+    #[test]
+    fn the_remedy_names_the_prefix_that_holds_the_push() {
+        let remedy = |set_by| on_unmet_remedy(false, set_by).unwrap();
+        assert!(remedy(None).ends_with("policy set '*' on-unmet=accept`"));
+        assert!(remedy(Some("team")).ends_with("policy set 'team' on-unmet=accept`"));
+        assert_eq!(on_unmet_remedy(true, Some("team")), None);
     }
 }

@@ -14,7 +14,9 @@ use crate::api::admin::call::{
     Api, ApiError, ApiResult, Body, Caller, FileCheck, Route, gather, route,
 };
 use crate::api::admin::regions::join_tokens::revoke_all;
-use crate::api::admin::regions::node::{HINT, arbiter_setup, member_node, unfinished_pushes};
+use crate::api::admin::regions::node::{
+    HINT, arbiter_setup, has_on_unmet, member_node, unfinished_pushes,
+};
 use crate::api::admin::regions::remaining_files::{CHECK_IN_PROGRESS, check_remaining_files};
 use crate::api::admin::regions::removal::{
     Obstacle, QUORUM_HINT, check_remaining_replicas, plan_removal, under_replication_warning,
@@ -42,12 +44,13 @@ pub fn routes() -> Vec<Route> {
 
 /// Builds the response for a region that will have `role`, or that is removed if it is `None`.
 fn change_response(
+    api: &Api,
     nodes: &[NodeInfo],
     region: String,
     role: Option<Role>,
     arbiter: &ArbiterSetup,
 ) -> ApiResult<RegionChanged> {
-    let tolerance = tolerance(nodes, &region, role, arbiter);
+    let tolerance = tolerance(nodes, &region, role, arbiter, has_on_unmet(api)?);
     Ok(Json(RegionChanged { region, tolerance }))
 }
 
@@ -80,6 +83,7 @@ async fn drain(
     warnings.extend(under_replication_warning(&api.metadata.view(), &node)?);
     caller.commit("region-drain", &name, detail, drain).await?;
     let mut response = change_response(
+        &api,
         &api.metadata.view().nodes()?,
         name,
         Some(node.target_role()),
@@ -106,7 +110,7 @@ async fn resume(
     let resume = Command::Resume(pb::Resume { node: node.id.0 });
     caller.commit("region-resume", &name, "", resume).await?;
     let nodes = api.metadata.view().nodes()?;
-    change_response(&nodes, name, Some(node.target_role()), &arbiter)
+    change_response(&api, &nodes, name, Some(node.target_role()), &arbiter)
 }
 
 async fn set_role(
@@ -128,7 +132,7 @@ async fn set_role(
         role: pb::Role::from(role).into(),
     });
     caller.commit("region-role", &name, role, set).await?;
-    change_response(&nodes, name, Some(role), &ArbiterSetup::of(&inputs))
+    change_response(&api, &nodes, name, Some(role), &ArbiterSetup::of(&inputs))
 }
 
 fn is_standby(node: &NodeInfo, region: &str) -> bool {
@@ -181,6 +185,7 @@ async fn remove_node(
         .commit("region-remove-node", &name, &node, remove)
         .await?;
     change_response(
+        &api,
         &nodes,
         name,
         Some(active.target_role()),

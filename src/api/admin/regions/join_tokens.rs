@@ -11,7 +11,7 @@ use crate::api::admin::call::{
     unavailable,
 };
 use crate::api::admin::regions::expected_fill::expected_fill;
-use crate::api::admin::regions::node::{arbiter_setup, member_node};
+use crate::api::admin::regions::node::{arbiter_setup, has_on_unmet, member_node};
 use crate::api::admin::regions::tolerance::{ArbiterSetup, tolerance};
 use crate::api::endpoints::{CancelJoins, CreateJoinToken};
 use crate::api::types::{Cancelled, JoinInvitation, JoinTokenRequest};
@@ -227,7 +227,13 @@ fn plan_join(
         join: join_addresses(api, &nodes),
         raft_profile: api.profile.as_str().to_owned(),
         registry_tls: api.has_registry_tls,
-        tolerance: tolerance(&nodes, region.as_str(), effective_role, arbiter),
+        tolerance: tolerance(
+            &nodes,
+            region.as_str(),
+            effective_role,
+            arbiter,
+            has_on_unmet(api)?,
+        ),
         is_listed: api.metadata.identity().is_listed(),
         is_role_open: false,
         needs_own_certificate: signing_ca(&api.metadata)?.is_none(),

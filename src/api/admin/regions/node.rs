@@ -10,6 +10,7 @@ use futures_util::future::join_all;
 
 use crate::api::admin::call::{Api, ApiError, active_node, gather};
 use crate::api::admin::regions::tolerance::ArbiterSetup;
+use crate::model::policy::Prefix;
 use crate::model::proto::peer::v1::VouchedRequest;
 use crate::state::View;
 use crate::state::query::NodeInfo;
@@ -23,6 +24,12 @@ pub async fn arbiter_setup(api: &Api) -> io::Result<ArbiterSetup> {
         return Ok(ArbiterSetup::default());
     }
     Ok(ArbiterSetup::of(&gather(api, true).await?))
+}
+
+/// Returns whether an operator has set `on-unmet` for all repositories, to either value.
+pub fn has_on_unmet(api: &Api) -> io::Result<bool> {
+    let policy = api.metadata.view().policy(&Prefix::All)?;
+    Ok(policy.accept_unmet.from.is_some())
 }
 
 pub fn unknown_region(region: &str) -> ApiError {

@@ -5,7 +5,7 @@ use axum::Json;
 use axum::extract::{Path, State};
 
 use crate::api::admin::call::{Api, ApiError, ApiResult, Caller, Route, gather, route};
-use crate::api::admin::regions::node::{arbiter_setup, member_node};
+use crate::api::admin::regions::node::{arbiter_setup, has_on_unmet, member_node};
 use crate::api::admin::regions::tolerance::{ArbiterSetup, tolerance};
 use crate::api::endpoints::{SetRemote, UnsetRemote};
 use crate::api::types::RegionChanged;
@@ -101,7 +101,13 @@ fn changed(
         member_node(api, &region)?.target_role(),
     );
     let (mut tolerance, after) = (
-        tolerance(&view.nodes()?, &region, Some(role), arbiter),
+        tolerance(
+            &view.nodes()?,
+            &region,
+            Some(role),
+            arbiter,
+            has_on_unmet(api)?,
+        ),
         view.data_regions()?,
     );
     (tolerance.data_regions.before, tolerance.data_regions.after) = (before as u64, after as u64);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use std::io;
 
 use crate::api::admin::call::{Api, ApiError};
-use crate::api::admin::regions::node::{describe_drill, member_node};
+use crate::api::admin::regions::node::{describe_drill, has_on_unmet, member_node};
 use crate::api::admin::regions::tolerance::{ArbiterSetup, tolerance_with_learner};
 use crate::api::types::{Status, Tolerance};
 use crate::health::StatusInputs;
@@ -83,8 +83,9 @@ pub(super) async fn plan_removal(
         })
     };
     let arbiter = ArbiterSetup::of(inputs);
+    let learner = inputs.ready_learner(name);
     let mut tolerance =
-        tolerance_with_learner(&nodes, name, None, &arbiter, inputs.ready_learner(name));
+        tolerance_with_learner(&nodes, name, None, &arbiter, has_on_unmet(api)?, learner);
     let failures = &mut tolerance.failure_tolerance;
     if !status.broken_links.is_empty() {
         failures.before = failures.before.min(status.failure_tolerance as u64);

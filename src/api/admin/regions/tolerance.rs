@@ -41,14 +41,15 @@ impl ArbiterSetup {
 }
 
 /// Returns the effect of giving region `name` this role, or of removing it if `role` is `None`.
-/// Pending membership changes are counted as complete.
+/// Pending membership changes are counted as complete. `has_on_unmet` is whether `*` sets `on-unmet`.
 pub fn tolerance(
     nodes: &[NodeInfo],
     name: &str,
     role: Option<Role>,
     arbiter: &ArbiterSetup,
+    has_on_unmet: bool,
 ) -> Tolerance {
-    tolerance_with_learner(nodes, name, role, arbiter, None)
+    tolerance_with_learner(nodes, name, role, arbiter, has_on_unmet, None)
 }
 
 /// Like [`tolerance`]. If the change costs a voter, suggests promoting `learner` in its place.
@@ -57,6 +58,7 @@ pub fn tolerance_with_learner(
     name: &str,
     role: Option<Role>,
     arbiter: &ArbiterSetup,
+    has_on_unmet: bool,
     learner: Option<&str>,
 ) -> Tolerance {
     let is_changed = |node: &&NodeInfo| node.region.as_str() == name;
@@ -101,7 +103,15 @@ pub fn tolerance_with_learner(
             after: tolerated_failures(to + u64::from(has_arbiter)),
         },
         data_regions,
-        warnings: warnings(name, from, to, data_regions, has_arbiter, learner),
+        warnings: warnings(
+            name,
+            from,
+            to,
+            data_regions,
+            has_arbiter,
+            has_on_unmet,
+            learner,
+        ),
     }
 }
 
@@ -123,6 +133,7 @@ fn warnings(
     after: u64,
     data_regions: FromTo,
     has_arbiter: bool,
+    has_on_unmet: bool,
     learner: Option<&str>,
 ) -> Vec<String> {
     let mut warnings = Vec::new();
@@ -135,7 +146,7 @@ fn warnings(
     if after != before && has_arbiter {
         warnings.push(
             "both voters have `arbiter.store`, so they tolerate one failure once `roadstead status` \
-             shows the arbiter as ready; until then, pushes stop if either one fails"
+             shows the arbiter as ready; until then, all writes stop if either one fails"
                 .to_owned(),
         );
     } else if let Some(learner) = learner.filter(|_| is_weakened) {
@@ -146,13 +157,13 @@ fn warnings(
         ));
     } else if after != before && after == 2 {
         warnings.push(
-            "with two voters, pushes stop if either one fails; add a third region or a witness \
+            "with two voters, all writes stop if either one fails; add a third region or a witness \
              soon, or give both the same `arbiter.store`"
                 .to_owned(),
         );
     } else if after != before && after == 1 {
         warnings.push(
-            "with one voter, pushes stop if it fails, and the most recent pushes may be lost"
+            "with one voter, all writes stop if it fails, and the most recent pushes may be lost"
                 .to_owned(),
         );
     } else if after != before && after > 2 && after.is_multiple_of(2) {
@@ -163,7 +174,7 @@ fn warnings(
             after - 1
         ));
     }
-    if data_regions.after != data_regions.before && data_regions.after == 2 {
+    if data_regions.after != data_regions.before && data_regions.after == 2 && !has_on_unmet {
         warnings.push(
             "with two data regions, only one replica remains if either one fails; choose whether \
              pushes then wait (`roadstead policy set '*' on-unmet=hold`) or succeed with a \
@@ -183,7 +194,7 @@ mod tests {
     fn warns_about_even_or_excess_voters() {
         let warned = |before, after| {
             let data_regions = FromTo { before, after };
-            warnings("r9", before, after, data_regions, false, None)
+            warnings("r9", before, after, data_regions, false, false, None)
         };
         assert!(warned(1, 2)[0].contains("two voters"));
         assert!(warned(1, 2)[1].contains("on-unmet"));
@@ -204,9 +215,16 @@ mod tests {
         inputs.nodes[3].role = Role::Learner;
         let removed = |inputs: &StatusInputs, name| {
             let learner = inputs.ready_learner(name);
-            tolerance_with_learner(&inputs.nodes, name, None, &ArbiterSetup::default(), learner)
-                .warnings
-                .concat()
+            tolerance_with_learner(
+                &inputs.nodes,
+                name,
+                None,
+                &ArbiterSetup::default(),
+                false,
+                learner,
+            )
+            .warnings
+            .concat()
         };
         assert!(removed(&inputs, "r3").ends_with("first run `roadstead region promote r4`"));
         assert_eq!(removed(&inputs, "r4"), "");
@@ -220,18 +238,18 @@ mod tests {
         nodes[3].removing = 7;
         nodes[2].wanted_role = Some(Role::Learner);
         let no_arbiter = ArbiterSetup::default();
-        let removed = tolerance(&nodes, "r2", None, &no_arbiter);
+        let removed = tolerance(&nodes, "r2", None, &no_arbiter, false);
         let change = |before, after| FromTo { before, after };
         assert_eq!(
             (removed.voters, removed.data_regions),
             (change(2, 1), change(3, 2))
         );
-        let promoted = tolerance(&nodes, "r3", Some(Role::Voter), &no_arbiter);
+        let promoted = tolerance(&nodes, "r3", Some(Role::Voter), &no_arbiter, false);
         assert_eq!(
             (promoted.voters, promoted.failure_tolerance),
             (change(2, 3), change(0, 1))
         );
-        let new = tolerance(&nodes, "r5", Some(Role::Witness), &no_arbiter);
+        let new = tolerance(&nodes, "r5", Some(Role::Witness), &no_arbiter, false);
         assert_eq!((new.voters, new.data_regions), (change(2, 3), change(3, 3)));
     }
 
@@ -256,11 +274,23 @@ mod tests {
             (2, "r3", Some(Role::Learner), setup(false, same), (0, 0)),
             (2, "r2", None, setup(true, same), (1, 0)),
         ] {
-            let found = tolerance(&tests::voters(voters), name, role, &arbiter).failure_tolerance;
+            let found =
+                tolerance(&tests::voters(voters), name, role, &arbiter, false).failure_tolerance;
             let case = format!("{voters} voters, {name} as {role:?}");
             assert_eq!((found.before, found.after), expected, "{case}");
         }
-        let removed = tolerance(&tests::voters(3), "r3", None, &setup(false, same));
+        let removed = tolerance(&tests::voters(3), "r3", None, &setup(false, same), false);
         assert!(removed.warnings[0].contains("shows the arbiter as ready"));
+    }
+
+    #[test]
+    fn asks_for_on_unmet_only_if_it_is_not_set() {
+        let (nodes, no_arbiter) = (tests::voters(3), ArbiterSetup::default());
+        for has_on_unmet in [false, true] {
+            let removed = tolerance(&nodes, "r3", None, &no_arbiter, has_on_unmet);
+            let warnings = removed.warnings.concat();
+            assert_eq!(warnings.contains("on-unmet"), !has_on_unmet, "{warnings}");
+            assert!(warnings.contains("all writes stop"), "{warnings}");
+        }
     }
 }
