@@ -67,6 +67,13 @@ impl Peers {
         }
     }
 
+    /// Records a failed transfer to or from the node. Returns `false` if another has failed since the
+    /// node last responded, so that the caller logs an outage only once.
+    pub(crate) fn record_failed_transfer(&self, node: NodeId) -> bool {
+        self.update_link(node, Link::record_failed_transfer)
+            .unwrap_or(true)
+    }
+
     /// Returns whether the node has just resumed calling this one after an outage.
     pub(crate) fn is_returning(&self, node: NodeId) -> bool {
         self.link(node, Link::is_returning).unwrap_or(false)

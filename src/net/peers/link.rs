@@ -49,6 +49,8 @@ pub struct Link {
     last_response_at: Option<Instant>,
     /// When the peer first called this node after it became unreachable.
     called_at: Option<Instant>,
+    /// Whether a transfer to or from the peer has failed since its last response.
+    has_failed_transfer: bool,
     added_at: Instant,
     /// The peer's wall clock minus the local monotonic clock, in milliseconds.
     pub clock_offset_ms: Option<i64>,
@@ -92,6 +94,7 @@ impl Link {
             baseline: None,
             last_response_at: None,
             called_at: None,
+            has_failed_transfer: false,
             added_at: Instant::now(),
             clock_offset_ms: None,
             health: None,
@@ -190,6 +193,7 @@ impl Link {
         }
         self.use_route(route);
         self.last_response_at = Some(now);
+        self.has_failed_transfer = false;
         self.health = health;
         true
     }
@@ -217,6 +221,7 @@ impl Link {
         let average = average.filter(|_| !self.was_reconnected);
         self.was_reconnected = !self.is_reachable();
         self.last_response_at = Some(now);
+        self.has_failed_transfer = false;
         let smoothed = average.map(|average| (average * 7 + sample) / 8);
         self.baseline = Some(MinRoundTrip::with_sample(self.baseline, sample, now));
         self.round_trip = Some(smoothed.unwrap_or(sample));
@@ -246,6 +251,11 @@ impl Link {
         if self.called_at.is_none() || self.called_at < self.last_response_at {
             self.called_at = Some(Instant::now());
         }
+    }
+
+    /// Records a failed transfer. Returns whether it is the first since the peer last responded.
+    pub fn record_failed_transfer(&mut self) -> bool {
+        !std::mem::replace(&mut self.has_failed_transfer, true)
     }
 
     /// Returns whether the peer has just resumed calling, so that the next ping may succeed. Calls
@@ -343,6 +353,16 @@ mod tests {
             tokio::time::advance(REACHABLE_TIMEOUT).await;
             link.record_call();
             assert!(!link.is_returning());
+        }
+    }
+
+    #[test]
+    fn each_outage_has_one_first_failed_transfer() {
+        let mut link = Link::new("r1".parse().unwrap(), "peer:1".to_owned());
+        for _outage in 0..2 {
+            assert!(link.record_failed_transfer());
+            assert!(!link.record_failed_transfer());
+            link.record_response(Duration::ZERO);
         }
     }
 

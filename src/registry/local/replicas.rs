@@ -96,6 +96,22 @@ impl LocalNode {
         Ok(blob.map(|blob| blob.holders).unwrap_or_default())
     }
 
+    /// Records a failed background fetch of the blob, and returns whether to log it. Returns `false`
+    /// if all its holders are unreachable, and a failure was already logged during their outages.
+    pub fn record_failed_fetch(&self, digest: &Digest) -> bool {
+        let mut holders = self.holders(digest).unwrap_or_default();
+        holders.retain(|holder| holder.node != self.id());
+        let is_reachable = |holder: &Holder| self.peers.is_reachable(holder.node);
+        if holders.is_empty() || holders.iter().any(is_reachable) {
+            return true;
+        }
+        let mut is_first = false;
+        for holder in holders {
+            is_first |= self.peers.record_failed_transfer(holder.node);
+        }
+        is_first
+    }
+
     /// Returns whether any manifest references the blob.
     pub fn is_referenced(&self, digest: &Digest) -> io::Result<bool> {
         Ok(self.view().blob(digest)?.is_some_and(|blob| blob.refs > 0))

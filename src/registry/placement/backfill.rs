@@ -209,7 +209,9 @@ impl Backfill {
                 Ok(true) => sleep(REGISTRATION_TIME).await,
                 Ok(false) => {}
                 Err(error) => {
-                    tracing::info!(digest = %blob.digest, error = error.with_cause(), "failed to backfill a blob; will retry");
+                    if blob.backfill.repairer.node.record_failed_fetch(&blob.digest) {
+                        tracing::info!(digest = %blob.digest, error = error.with_cause(), "failed to backfill a blob; will retry");
+                    }
                 }
             }
             drop(blob);

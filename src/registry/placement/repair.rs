@@ -133,6 +133,7 @@ impl Repairer {
                     .wait_until_referenced(&digest, MANIFEST_TIMEOUT)
                     .await
                     && let Err(error) = repairer.replicate_here(&digest, size).await
+                    && repairer.node.record_failed_fetch(&digest)
                 {
                     tracing::info!(%digest, error = error.with_cause(), "failed to replicate a blob to this node");
                 }

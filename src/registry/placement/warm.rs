@@ -122,7 +122,9 @@ impl Repairer {
             (blobs, after) = page.await.map_err(join_error)??;
             reading_time += started_at.elapsed();
             let fetch = |(digest, size): SizedBlob| async move {
-                if let Err(error) = self.replicate_here(&digest, size).await {
+                if let Err(error) = self.replicate_here(&digest, size).await
+                    && self.node.record_failed_fetch(&digest)
+                {
                     tracing::info!(%digest, %error, "failed to replicate a blob of an image in use; will retry");
                 }
             };

@@ -187,7 +187,9 @@ impl BlobFetcher {
                 fetcher.count_fetch(outcome);
             }
             if let Err(error) = &result {
-                if outcome.is_some() {
+                if outcome.is_some()
+                    && (purpose != Purpose::Repair || fetcher.node.record_failed_fetch(&digest))
+                {
                     tracing::info!(%digest, error = error.with_cause(), "failed to fetch a blob");
                 }
                 running.failure.get_or_init(|| error.to_string());

@@ -178,7 +178,9 @@ impl Replicator {
         match result {
             Ok(receipt) => Some(receipt),
             Err(reason) => {
-                tracing::info!(%to, %repository, why = %reason, "failed to replicate a blob to another region");
+                if self.node.peers.record_failed_transfer(to) {
+                    tracing::info!(%to, %repository, why = %reason, "failed to replicate a blob to another region");
+                }
                 // Cancel in the background, so that the next region is tried at once.
                 let (replicator, id) = (self.clone(), id.clone());
                 self.node.tasks.spawn_until_stop(async move {
