@@ -14,8 +14,11 @@ use object_store::{ObjectStoreExt, PutMode, UpdateVersion};
 use crate::blobs::object_storage::backend::Address;
 use crate::blobs::object_storage::connect::{Connected, Objects, Purpose, connect_for};
 use crate::blobs::object_storage::credentials;
-use crate::blobs::object_storage::store_error::{classify, is_failed_condition};
+use crate::blobs::object_storage::store_error::{StoreError, classify, is_failed_condition};
 use crate::util::conditional_store::{ConditionalStore, Version, WriteError, check_size};
+
+/// The error codes with which S3, Google and Azure report a missing bucket.
+const MISSING_BUCKET_CODES: [&str; 2] = ["NoSuchBucket", "ContainerNotFound"];
 
 pub(crate) struct ConditionalBucket {
     location: String,
@@ -43,9 +46,22 @@ impl ConditionalBucket {
     }
 }
 
+/// Like [`classify`], and gives the remedy for a missing bucket.
+fn explain(error: &object_store::Error) -> io::Error {
+    let error = classify(error);
+    let code = StoreError::of(&error).map(|found| found.code.clone());
+    let Some(code) = code.filter(|code| MISSING_BUCKET_CODES.contains(&code.as_str())) else {
+        return error;
+    };
+    let message = format!(
+        "{code}: the bucket or container does not exist; create it, or correct `arbiter.store`"
+    );
+    StoreError::new(&code, message).into()
+}
+
 /// Returns `None` for a missing object. A missing bucket is an error.
 fn unless_missing<T>(result: object_store::Result<T>) -> io::Result<Option<T>> {
-    match result.map_err(|error| classify(&error)) {
+    match result.map_err(|error| explain(&error)) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         result => result.map(Some),
     }
@@ -97,7 +113,7 @@ impl ConditionalStore for ConditionalBucket {
             match written.await {
                 Ok(_) => Ok(()),
                 Err(error) if is_failed_condition(&error) => Err(WriteError::Conflict),
-                Err(error) => Err(WriteError::Failed(classify(&error))),
+                Err(error) => Err(WriteError::Failed(explain(&error))),
             }
         })
     }

@@ -152,3 +152,26 @@ async fn a_missing_bucket_and_a_large_object_are_errors() {
         }
     }
 }
+
+#[tokio::test]
+async fn the_error_of_a_missing_bucket_says_to_create_it() {
+    for scheme in SCHEMES {
+        let (store, listener) = start(scheme).await;
+        for (status, code, is_missing) in [
+            (404, "NoSuchBucket", true),
+            (404, "ContainerNotFound", true),
+            (403, "AccessDenied", false),
+        ] {
+            let body = error_body(code);
+            let (found, _) = tokio::join!(store.read("a"), respond(&listener, status, &body));
+            let write = store.write("a", Bytes::from_static(b"new"), None);
+            let (written, _) = tokio::join!(write, respond(&listener, status, &body));
+            for text in [
+                found.unwrap_err().to_string(),
+                written.unwrap_err().to_string(),
+            ] {
+                assert_eq!(text.contains("create it"), is_missing, "{scheme}: {text}");
+            }
+        }
+    }
+}
