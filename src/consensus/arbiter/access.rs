@@ -8,7 +8,7 @@ use std::time::Duration;
 use tokio::sync::{Notify, watch};
 use tokio::time::Instant;
 
-use crate::consensus::arbiter::member::{enrolled_object, partner};
+use crate::consensus::arbiter::member::{enrolled_object, is_in_transition, partner};
 use crate::consensus::arbiter::object;
 use crate::consensus::arbiter::object::Problem;
 use crate::consensus::arbiter::record::Record;
@@ -252,15 +252,20 @@ impl Access {
 
     /// Returns what this node knows about the arbiter, or `None` if it has none and wants none.
     pub(super) fn status(&self) -> Option<pb::ArbiterStatus> {
-        let id = enrolled_object(self.node.membership().membership());
+        let members = self.node.membership();
+        let id = enrolled_object(members.membership());
         if id.is_none() && !self.is_configured() {
             return None;
         }
-        let usability = || {
+        let usability = || -> Result<(), Problem> {
             self.store.as_ref().ok_or(Problem::NotConfigured)?;
             let object = self.object_of_pair().ok_or(Problem::Unchecked)?;
             object.map(|id| self.last_observed(id)).transpose()?;
-            self.checks.locked().probe.clone()
+            self.checks.locked().probe.clone()?;
+            if is_in_transition(members.membership()) {
+                return Err(Problem::Unchecked);
+            }
+            Ok(())
         };
         let problem = usability().err();
         let record = id.and_then(|id| self.newest_record(id));
@@ -300,6 +305,10 @@ fn refusal_of(
         Err(Problem::Unreachable(_)) => {
             "the other region and the arbiter are both unreachable; if only this region is cut off, \
              use the other one"
+        }
+        Err(Problem::NotConfigured) => {
+            "the other region is unreachable, and this node lacks the setting `arbiter.store`; use \
+             that region, or bring it back online"
         }
         Err(_) => {
             "the other region is unreachable, and the arbiter is unusable; see `roadstead status`"
@@ -342,6 +351,7 @@ mod tests {
             (held_by(2), true, Some("holds the arbiter")),
             (Ok(Record::new(7)), false, Some("has restarted")),
             (Err(unreachable), true, Some("both unreachable")),
+            (Err(Problem::NotConfigured), true, Some("`arbiter.store`")),
             (Err(damaged), true, Some("is unusable")),
         ] {
             let refusal = refusal_of(observed, NodeId(1), is_boot_applied);

@@ -34,6 +34,13 @@ pub fn enrolled_object(membership: &Membership) -> Option<u64> {
     membership.get_node(&ARBITER).and_then(object_of)
 }
 
+/// Returns whether a change is still adding or removing the arbiter. A quorum then also needs a
+/// majority of a voter set without it.
+pub fn is_in_transition(membership: &Membership) -> bool {
+    let sets = membership.get_joint_config();
+    enrolled_object(membership).is_some() && sets.iter().any(|voters| !voters.contains(&ARBITER))
+}
+
 /// Returns the voters that are nodes.
 pub fn voter_nodes(membership: &Membership) -> impl Iterator<Item = NodeId> {
     let ids = membership.voter_ids();
@@ -95,6 +102,14 @@ mod tests {
         assert_eq!(partner_of_1(&[&[1, 2, 3]]), None);
         assert_eq!(partner_of_1(&[&[ARBITER, 2, 3]]), None);
         assert_eq!(partner_of_1(&[&[1, 2, 3], &[1, 2]]), None);
+    }
+
+    #[test]
+    fn the_arbiter_is_in_transition_until_every_voter_set_has_it() {
+        assert!(is_in_transition(&membership(&[&[1, 2], &[ARBITER, 1, 2]])));
+        assert!(is_in_transition(&membership(&[&[ARBITER, 1, 2], &[1, 2]])));
+        assert!(!is_in_transition(&membership(&[&[ARBITER, 1, 2]])));
+        assert!(!is_in_transition(&membership(&[&[1, 2]])));
     }
 
     #[test]

@@ -15,7 +15,7 @@ const PROBE_WRITE_INTERVAL: Duration = Duration::from_millis(1100);
 /// The reason that the arbiter grants nothing.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub(crate) enum Problem {
-    #[error("this node has no arbiter setting")]
+    #[error("this node lacks the setting `arbiter.store`")]
     NotConfigured,
     #[error("this node has not checked the store yet")]
     Unchecked,
