@@ -38,7 +38,7 @@ impl StatusInputs {
         }
         if self.under_replicated_pushes > 0 {
             all.push(codes::PUSHES_UNDER_REPLICATED.of_cluster(format!(
-                "{} push(es) stored in fewer regions than required",
+                "{} pushed manifest(s) stored in fewer regions than required",
                 self.under_replicated_pushes
             )));
         }

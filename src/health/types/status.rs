@@ -37,7 +37,7 @@ pub struct Status {
     pub leader: Option<String>,
     pub term: u64,
     pub under_replicated_blobs: u64,
-    /// Number of pushes that were accepted with fewer regions than required and are still under-replicated.
+    /// Number of pushed manifests that were accepted with fewer regions than required and are still under-replicated.
     pub unmet_pushes: u64,
     /// Progress of replica repair; absent if no repair is running or the leader is unreachable.
     #[serde(default, skip_serializing_if = "Option::is_none")]

@@ -80,3 +80,14 @@ fn delete_or_replicated_push_clears_listing() {
         replica.propose(1, delete_manifest("a", 100));
     }
 }
+
+#[test]
+fn a_replicated_push_is_not_counted_while_it_is_still_listed() {
+    let mut replica = Replica::with_version(5);
+    replica.propose(1, set("a", accepting_policy()));
+    replica.propose_ok(push_with_receipts(100, &[1], true));
+    assert_eq!(replica.view().unmet_pushes(10).unwrap().len(), 1);
+    replica.propose(3, add_holder(1, 3));
+    assert_eq!(under_replicated_blobs(&replica).len(), 1);
+    assert!(replica.view().unmet_pushes(10).unwrap().is_empty());
+}

@@ -21,14 +21,16 @@ pub struct UnderReplicatedPush {
 }
 
 impl View {
-    /// Returns up to `limit` under-replicated pushes of clients. A cached image always starts with one
-    /// replica, so it is left out, unless a full page could then hide a push.
+    /// Returns up to `limit` under-replicated manifests that clients have pushed. Leaves out those that
+    /// have enough replicas by now, and cached images, which always start with one, unless a full page
+    /// could then hide a push.
     pub(crate) fn unmet_pushes(&self, limit: usize) -> io::Result<Vec<UnderReplicatedPush>> {
         let (all, mut pushes) = (self.under_replicated_pushes(None, limit)?, Vec::new());
         let is_full = all.len() == limit;
         for push in all {
             let record = self.held_manifest(&push.repository, &push.digest)?;
-            if is_full || !record.is_some_and(|record| record.fetched) {
+            let is_cached = record.is_some_and(|record| record.fetched);
+            if is_full || !(is_cached || push.short.is_empty()) {
                 pushes.push(push);
             }
         }
