@@ -2,7 +2,7 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { describeArbiter, describeRegion } from '../../src/api/console/app/region-state.js';
+import { describeArbiter, describeRegion, describeTagsAtRisk } from '../../src/api/console/app/region-state.js';
 import { addCondition, healthyStatus, shareOf } from './statuses.mjs';
 
 const set = fields => (_, region) => Object.assign(region, fields);
@@ -75,6 +75,11 @@ for (const [name, [expected, ...changes]] of Object.entries(CASES)) {
 test('only a ready arbiter without blocked prefixes promises that pushes continue', () => {
   assert.match(describeArbiter({ state: 'ready' }), /Pushes continue/);
   assert.match(describeArbiter({ state: 'ready', blocked_pushes: ['*'] }), /pushes to \* would stop/);
-  assert.match(describeArbiter({ state: 'held', holder: 'b' }), /^b holds the arbiter/);
+  assert.match(describeArbiter({ state: 'held', holder: 'b', other_region: 'a' }), /^b holds the arbiter, so a cannot take over/);
   for (const state of ['unusable', 'pending']) assert.match(describeArbiter({ state }), /Pushes can stop/);
+});
+
+test('counts no tags at risk for a region that may have unseen pushes', () => {
+  assert.equal(describeTagsAtRisk({ unpullable_tags: [], truncated: false }), '0 tags at risk');
+  assert.equal(describeTagsAtRisk({ unpullable_tags: [], truncated: true, unknown: true }), 'impact unknown');
 });

@@ -9,12 +9,18 @@ use crate::health::inputs::StatusInputs;
 use crate::health::types::{ArbiterReport, ArbiterState, Region};
 use crate::model::conditions::{Condition, codes};
 use crate::model::proto::peer::v1 as pb;
-use crate::model::topology::NodeId;
+use crate::model::topology::{NodeId, Role};
 
 impl StatusInputs {
     /// Returns what the node `id` reports about the arbiter.
     pub(super) fn arbiter_of(&self, id: NodeId) -> Option<&pb::ArbiterStatus> {
         self.statuses.get(&id)?.arbiter.as_ref()
+    }
+
+    /// Returns whether the node `id` responds, and has the setting `arbiter.store`.
+    pub(super) fn has_arbiter_setting(&self, id: NodeId) -> bool {
+        self.arbiter_of(id)
+            .is_some_and(|report| !report.location.is_empty())
     }
 
     fn arbiter_reports(&self) -> impl Iterator<Item = &pb::ArbiterStatus> {
@@ -32,6 +38,44 @@ impl StatusInputs {
     pub(super) fn arbiter_holder(&self) -> Option<NodeId> {
         let newest = self.arbiter_reports().max_by_key(|report| report.counter)?;
         (self.raft.has_arbiter && newest.holder != 0).then_some(NodeId(newest.holder))
+    }
+
+    /// Returns the region of the voter that cannot take over, because the other one holds the arbiter.
+    pub(super) fn region_without_arbiter(&self) -> Option<String> {
+        let holder = self.arbiter_holder()?;
+        let other = self.raft.voters.iter().find(|id| **id != holder)?;
+        Some(self.name_of(*other))
+    }
+
+    /// Returns whether `region` may have continued alone, with writes that this node has not seen.
+    pub fn may_have_unseen_writes(&self, region: &str) -> bool {
+        // Without a recent read of the object, the arbiter may have changed hands.
+        let is_confirmed = |holder: &NodeId| self.arbiter_votes_for(*holder);
+        let holder = self.arbiter_holder().filter(is_confirmed);
+        let may_hold = |id: &NodeId| {
+            *id != self.local_id
+                && self.name_of(*id) == region
+                && holder.is_none_or(|holder| holder == *id)
+        };
+        self.raft.has_arbiter
+            && (self.is_stale || !self.has_quorum())
+            && self.raft.voters.iter().any(may_hold)
+    }
+
+    /// Returns whether a change of the voters will end with two, of which at least one has the setting.
+    fn will_enroll_arbiter(&self) -> bool {
+        let staying = self.nodes.iter().filter(|node| node.removing == 0);
+        let voters = Vec::from_iter(staying.filter(|node| node.target_role().votes()));
+        voters.len() == 2 && voters.iter().any(|node| self.has_arbiter_setting(node.id))
+    }
+
+    /// Returns whether a standby is replacing a voter. The new pair needs a new object, and the
+    /// standby stores no blobs at first.
+    fn is_replacing_voter(&self) -> bool {
+        self.nodes.iter().any(|node| {
+            self.raft.voters.contains(&node.id)
+                && (node.target_role() == Role::Standby || self.is_taking_over(node.id))
+        })
     }
 
     /// Returns whether the arbiter would let the voter `id` continue without the other one.
@@ -54,12 +98,17 @@ impl StatusInputs {
     /// Returns the state of the arbiter, or `None` if the cluster has none and no node has the setting.
     pub fn arbiter_state(&self) -> Option<ArbiterState> {
         if !self.uses_arbiter() {
+            // A standby's takeover passes through three voters.
+            if self.will_enroll_arbiter() {
+                return Some(ArbiterState::Pending);
+            }
             let mut statuses = self.statuses.values();
             let has_setting = statuses.any(|status| status.arbiter.is_some());
             return has_setting.then_some(ArbiterState::Unused);
         }
         let can_fail = |id: &NodeId| self.has_quorum_without(&BTreeSet::from([*id]));
-        Some(if self.raft.voters.iter().all(can_fail) {
+        let is_ready = self.raft.voters.iter().all(can_fail) && !self.is_replacing_voter();
+        Some(if is_ready {
             ArbiterState::Ready
         } else if !self.arbiter_problems().is_empty() {
             ArbiterState::Unusable
@@ -91,6 +140,7 @@ impl StatusInputs {
             location: location.filter(|_| self.is_for_admin).cloned(),
             state,
             holder: self.arbiter_holder().map(|id| self.name_of(id)),
+            other_region: self.region_without_arbiter(),
             problem: problem.map(|condition| condition.message),
             blocked_pushes,
         })

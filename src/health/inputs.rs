@@ -66,7 +66,7 @@ pub struct StatusInputs {
     pub returning: BTreeSet<String>,
     /// The cluster-wide rules that determine which regions may store a blob.
     pub placement_rules: CopyRules,
-    /// The number of pushes that are stored in fewer regions than required.
+    /// The number of pushed manifests that are stored in fewer regions than required.
     pub under_replicated_pushes: u64,
     /// The requirements of pushes, starting with the cluster-wide ones.
     pub policies: Vec<AckPolicy>,
@@ -255,7 +255,7 @@ impl StatusInputs {
     }
 
     /// Returns whether the node is a promoted standby that does not store blobs yet.
-    fn is_taking_over(&self, id: NodeId) -> bool {
+    pub(super) fn is_taking_over(&self, id: NodeId) -> bool {
         let storage = || self.statuses.get(&id)?.health.as_ref()?.storage.as_ref();
         storage().is_some_and(|storage| storage.is_taking_over)
     }
@@ -288,6 +288,7 @@ impl StatusInputs {
             has_arbiter_vote: keeps_arbiter && self.arbiter_votes_for(node.id),
             accepts_replicas: node.keeps_blobs()
                 && !node.draining
+                && !self.is_taking_over(node.id)
                 && !object_storage::blocks_pushes(regions, node),
         });
         // A standby is lost with its region, so it does not count as another relay.

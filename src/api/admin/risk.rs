@@ -112,7 +112,8 @@ async fn show(State(api): State<Api>, query: QueryParams<RiskQuery>) -> ApiResul
             .map(|(name, (impact, blobs, bytes))| RegionRisk {
                 lose: name.to_string(),
                 unpullable_tags: impact.unpullable_tags,
-                truncated: impact.truncated,
+                truncated: impact.truncated || inputs.may_have_unseen_writes(name.as_str()),
+                unknown: inputs.may_have_unseen_writes(name.as_str()),
                 single_copy_blobs: blobs,
                 single_copy_bytes: bytes,
                 staleness_ms,

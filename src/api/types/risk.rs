@@ -86,6 +86,10 @@ pub(crate) struct RegionRisk {
     pub unpullable_tags: Vec<String>,
     /// Whether `unpullable_tags` may be incomplete.
     pub truncated: bool,
+    /// Whether the impact is unknown, because this region may have pushes that the responding node has not seen. The tags and
+    /// counts are then lower bounds, and `truncated` is true. Absent if false.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub unknown: bool,
     /// Number of referenced blobs whose only replica is in this region.
     pub single_copy_blobs: u64,
     pub single_copy_bytes: u64,

@@ -145,6 +145,15 @@ fn render_blocked(when: &str, blocked: &Blocked) -> String {
         .collect()
 }
 
+/// Returns the table cell `value`, or `unknown` if the responding node cannot know the region's pushes.
+fn unless_unknown(region: &RegionRisk, value: String) -> String {
+    if region.unknown {
+        "unknown".to_owned()
+    } else {
+        value
+    }
+}
+
 fn render(risk: &Risk) -> String {
     let (regions, now) = match risk {
         Risk::All { regions, now, .. } => (regions.as_slice(), Some(now)),
@@ -152,17 +161,21 @@ fn render(risk: &Risk) -> String {
     };
     let tags = |region: &RegionRisk| {
         let more = if region.truncated { " or more" } else { "" };
-        format!("{}{more}", region.unpullable_tags.len())
+        unless_unknown(region, format!("{}{more}", region.unpullable_tags.len()))
     };
     let mut text = output::Columns::of(regions)
         .column("LOST REGION", |region| &region.lose)
         .column("UNPULLABLE TAGS", tags)
-        .column("SINGLE-REPLICA BLOBS", |region| region.single_copy_blobs)
-        .column("BYTES", |region| output::bytes(region.single_copy_bytes))
+        .column("SINGLE-REPLICA BLOBS", |region| {
+            unless_unknown(region, region.single_copy_blobs.to_string())
+        })
+        .column("BYTES", |region| {
+            unless_unknown(region, output::bytes(region.single_copy_bytes))
+        })
         .render();
     let is_at_risk = |region: &&RegionRisk| !region.unpullable_tags.is_empty() || region.truncated;
     if let Risk::One(region) = risk
-        && is_at_risk(&region)
+        && !region.unpullable_tags.is_empty()
     {
         text += &format!("\n{}\n", region.unpullable_tags.join("\n"));
     }
@@ -197,6 +210,9 @@ fn render(risk: &Risk) -> String {
             "every tag is stored in another region, but some pulls would fail".to_owned()
         }
         (_, None) => "all tags remain pullable if any one listed region is lost".to_owned(),
+        (_, Some(region)) if region.unknown && region.unpullable_tags.is_empty() => {
+            format!("for a complete report, run this command in {}", region.lose)
+        }
         (Risk::All { .. }, Some(region)) => {
             format!(
                 "to list the affected tags: roadstead risk --lose {}",
@@ -216,6 +232,12 @@ fn render(risk: &Risk) -> String {
     text += &format!("\n{hint}\n");
     if let Some(arbiter) = now.and_then(|now| now.arbiter.as_ref()) {
         text += &format!("arbiter: {arbiter}\n");
+    }
+    for loss in regions.iter().filter(|loss| loss.unknown) {
+        text += &format!(
+            "warning: the impact of losing {} is unknown, because it may have accepted pushes that the responding node has not seen\n",
+            loss.lose
+        );
     }
     text.extend(now.map(|now| render_impact("now", now, usize::MAX)));
     for loss in regions {
@@ -286,6 +308,21 @@ mod tests {
         let report = json!({"regions": [region("r1", &[])], "now": now});
         let text = render(&serde_json::from_value(report).unwrap());
         assert!(text.contains("\narbiter: held by r2; "), "{text}");
+    }
+
+    #[test]
+    fn shows_no_number_for_a_region_with_unseen_pushes() {
+        let mut holder = region("r2", &[]);
+        holder["unknown"] = json!(true);
+        holder["truncated"] = json!(true);
+        for report in [json!({"regions": [region("r1", &[]), holder]}), holder] {
+            let text = render(&serde_json::from_value(report).unwrap());
+            let row = text.lines().find(|line| line.starts_with("r2")).unwrap();
+            let cells = Vec::from_iter(row.split_whitespace());
+            assert_eq!(cells, ["r2", "unknown", "unknown", "unknown"]);
+            assert!(text.contains("losing r2 is unknown"), "{text}");
+            assert!(!text.contains("all tags remain"), "{text}");
+        }
     }
 
     #[test]

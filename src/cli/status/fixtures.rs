@@ -36,6 +36,7 @@ pub(super) fn arbiter(state: ArbiterState) -> ArbiterReport {
         location: Some("s3://third/site".to_owned()),
         state,
         holder: (state == ArbiterState::Held).then(|| "r1".to_owned()),
+        other_region: (state == ArbiterState::Held).then(|| "r2".to_owned()),
         problem: None,
         blocked_pushes: Default::default(),
     }

@@ -350,7 +350,7 @@ mod tests {
         let held = crate::api::types::ArbiterState::Held;
         report.arbiter = Some(crate::cli::status::fixtures::arbiter(held));
         let text = render_report(&report);
-        let line = "\narbiter: held by r1 (s3://third/site); the other region cannot take over\n";
+        let line = "\narbiter: held by r1 (s3://third/site); r2 cannot take over\n";
         assert!(text.contains(line), "{text}");
     }
 

@@ -3,20 +3,45 @@
 use crate::health::inputs::StatusInputs;
 use crate::model::conditions::{Condition, codes};
 use crate::model::proto::peer::v1::ArbiterState;
-use crate::model::topology::NodeId;
+use crate::model::topology::{NodeId, Role};
+use crate::state::query::NodeInfo;
 
 impl StatusInputs {
     pub(super) fn check_arbiter(&self, all: &mut Vec<Condition>) {
         all.extend(self.arbiter_problems());
+        let nodes = self.nodes.iter();
+        all.extend(nodes.filter_map(|node| self.standby_without_setting(node)));
         if !self.has_quorum() {
             all.extend(self.refused_takeover());
-        } else if let Some(holder) = self.arbiter_holder() {
+        } else if let Some(holder) = self.arbiter_holder()
+            && let Some(other) = self.region_without_arbiter()
+        {
             let region = self.name_of(holder);
             all.push(codes::ARBITER_HELD.of_cluster(format!(
-                "region {region} holds the arbiter, so the other region cannot take over until it \
-                 has caught up; do not stop {region}"
+                "region {region} holds the arbiter, so {other} cannot take over until it has caught \
+                 up; do not stop {region}"
             )));
         }
+    }
+
+    /// Reports `node` if it is the standby of a voter, and its takeover would leave no arbiter.
+    fn standby_without_setting(&self, node: &NodeInfo) -> Option<Condition> {
+        let (voters, region) = (&self.raft.voters, &node.region);
+        // Once no voter has the setting, the arbiter is being removed.
+        let is_wanted = voters.iter().any(|id| self.has_arbiter_setting(*id));
+        let could_vote = node.target_role() == Role::Standby
+            && node.removing == 0
+            && voters.iter().any(|id| self.name_of(*id) == region.as_str());
+        let lacks_setting =
+            self.statuses.contains_key(&node.id) && !self.has_arbiter_setting(node.id);
+        (self.raft.has_arbiter && is_wanted && could_vote && lacks_setting).then(|| {
+            let message = format!(
+                "standby {} of region {region} lacks the setting `arbiter.store`, so the cluster \
+                 would lose its failover if that node took over; add the setting, and restart the node",
+                node.id
+            );
+            codes::ARBITER_MISSING_ON_STANDBY.of_region(region, [node.id], message)
+        })
     }
 
     /// Reports why the only responding voter cannot take over, if the arbiter is the reason.

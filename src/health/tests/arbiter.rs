@@ -185,3 +185,90 @@ fn two_voters_with_an_arbiter_need_not_promote_a_learner() {
             .all(|it| it.code != "no_tolerance")
     );
 }
+
+#[test]
+fn names_the_region_that_cannot_take_over() {
+    let mut inputs = with_arbiter(&[1, 2]);
+    hold_arbiter(&mut inputs, 1, 1);
+    assert_line(&inputs.evaluate().warnings, "so r2 cannot take over");
+    assert_line(&[report(&inputs).to_string()], "; r2 cannot take over");
+}
+
+#[test]
+fn a_survivor_cannot_rule_out_writes_of_a_region_that_may_hold_the_arbiter() {
+    let cases: [(Change, bool); 5] = [
+        (|it| hold_arbiter(it, 2, 1), true),
+        (|it| lose_arbiter(it, 2), true),
+        (|it| hold_arbiter(it, 2, 2), false),
+        (
+            |it| {
+                hold_arbiter(it, 2, 2);
+                lose_arbiter(it, 2);
+            },
+            true,
+        ),
+        (|it| it.raft.has_arbiter = false, false),
+    ];
+    for (case, (change, expected)) in cases.into_iter().enumerate() {
+        let mut inputs = with_arbiter(&[2]);
+        change(&mut inputs);
+        assert_eq!(inputs.may_have_unseen_writes("r1"), expected, "{case}");
+        assert!(!inputs.may_have_unseen_writes("r2"), "{case}");
+    }
+    let mut returned = with_arbiter(&[1, 2]);
+    hold_arbiter(&mut returned, 1, 1);
+    for is_stale in [true, false] {
+        returned.is_stale = is_stale;
+        assert_eq!(returned.may_have_unseen_writes("r1"), is_stale);
+    }
+}
+
+/// Returns two voters with an arbiter, and node 3 as a standby in r1.
+fn with_standby() -> StatusInputs {
+    let mut inputs = with_arbiter(&[1, 2, 3]);
+    inputs.nodes.push(NodeInfo {
+        role: Role::Standby,
+        ..info(3, "r1")
+    });
+    inputs
+}
+
+#[test]
+fn the_arbiter_is_pending_throughout_the_takeover_of_a_standby() {
+    let mut inputs = with_standby();
+    assert_eq!(inputs.arbiter_state(), Some(Ready));
+    inputs.nodes[0].wanted_role = Some(Role::Standby);
+    inputs.nodes[2].wanted_role = Some(Role::Voter);
+    assert_eq!(inputs.arbiter_state(), Some(Pending), "the old pair");
+
+    inputs.raft.has_arbiter = false;
+    inputs.raft.voters.push(NodeId(3));
+    assert_eq!(inputs.arbiter_state(), Some(Pending), "three voters");
+    inputs.raft.voters.remove(0);
+    assert_eq!(inputs.arbiter_state(), Some(Pending), "no object");
+
+    inputs.raft.has_arbiter = true;
+    for (is_taking_over, state) in [(true, Pending), (false, Ready)] {
+        health_of(&mut inputs, 3).storage = Some(pb::StorageHealth {
+            is_taking_over,
+            ..pb::StorageHealth::default()
+        });
+        assert_eq!(inputs.arbiter_state(), Some(state));
+        assert_eq!(can_lose(&inputs, "r2"), state == Ready);
+    }
+}
+
+#[test]
+fn warns_of_a_standby_without_the_setting() {
+    let mut inputs = with_standby();
+    assert_eq!(arbiter_codes(&inputs), "");
+    arbiter_of(&mut inputs, 3).location.clear();
+    assert_eq!(arbiter_codes(&inputs), "arbiter_missing_on_standby");
+    assert_line(
+        &inputs.evaluate().warnings,
+        "of region r1 lacks the setting `arbiter.store`",
+    );
+    assert_eq!(report(&inputs).state, Ready);
+    inputs.statuses.remove(&NodeId(3));
+    assert_eq!(arbiter_codes(&inputs), "", "its setting is unknown");
+}

@@ -219,6 +219,10 @@ const FAULTS: &[(&str, Fault)] = &[
         arbiter_of(it, 2).object = 0;
         status_of(it, 1).arbiter = None;
     }),
+    ("a standby has no arbiter", |it| {
+        *it = with_arbiter(&[1, 2]);
+        add(it, "r1", Role::Standby);
+    }),
     ("the arbiter cannot be replaced", |it| {
         *it = with_arbiter(&[1, 2]);
         arbiter_of(it, 1).set_state(pb::ArbiterState::Missing);

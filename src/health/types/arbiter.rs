@@ -16,6 +16,9 @@ pub(crate) struct ArbiterReport {
     pub state: ArbiterState,
     /// The only region that may accept writes alone; null if no region is known to hold the arbiter.
     pub holder: Option<String>,
+    /// The region that cannot take over, because `holder` holds the arbiter. Absent without a holder.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub other_region: Option<String>,
     /// Why the arbiter is unusable. Only callers with `*:admin` get the errors of the store.
     pub problem: Option<String>,
     /// The prefixes whose pushes would stop after a failover. Absent if there are none, or unless the state is `ready`.
@@ -24,7 +27,7 @@ pub(crate) struct ArbiterReport {
 }
 
 /// `ready`: either voter could take over. `held`: only the holder could. `unusable`: see `problem`. `pending`: the voters
-/// have not both confirmed it yet. `unused`: the cluster does not have exactly two voters, or neither has the setting.
+/// have not both confirmed it yet, or a standby is replacing one. `unused`: the cluster does not have exactly two voters, or neither has the setting.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum ArbiterState {
@@ -75,7 +78,10 @@ impl fmt::Display for ArbiterReport {
                 "; either region can take over, but pushes to {prefixes} would stop; to accept \
                  them with one replica, set the policy `on-unmet=accept`"
             ),
-            (ArbiterState::Held, _) => f.write_str("; the other region cannot take over"),
+            (ArbiterState::Held, _) => {
+                let other = self.other_region.as_deref().unwrap_or("the other region");
+                write!(f, "; {other} cannot take over")
+            }
             (ArbiterState::Unusable, _) => f.write_str("; pushes can stop if a region fails"),
             (ArbiterState::Pending, _) => {
                 f.write_str("; until it is ready, pushes can stop if a region fails")

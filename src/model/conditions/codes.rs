@@ -138,7 +138,8 @@ codes! {
     );
     PUSHES_UNDER_REPLICATED = Code::failure("pushes_under_replicated").described(
         "Pushes that `on-unmet=accept` allowed are still stored in fewer regions than their \
-         policy requires.",
+         policy requires. Each manifest counts, so one push of a multi-platform image counts once \
+         for each platform and attestation.",
         "Restore the missing regions. `roadstead risk` lists the images.",
         "operate/troubleshooting.md#blobs-are-under-replicated",
     );
@@ -339,6 +340,13 @@ codes! {
         "Check the store's credentials, permissions and network, and that it enforces conditional \
          writes. The leader replaces a missing or damaged object while both regions work.",
         "install/two-regions.md#check-the-arbiter",
+    );
+    ARBITER_MISSING_ON_STANDBY = Code::warning("arbiter_missing_on_standby").described(
+        "The cluster uses an arbiter, but a standby has none in its configuration. After that node \
+         has taken over, the loss of a region would stop all pushes.",
+        "Give the standby the same `[arbiter]` settings and credentials as its region's active \
+         node, and restart it.",
+        "install/two-regions.md#set-up-an-arbiter",
     );
     ARBITER_ENROLLMENT_FAILING = Code::warning("arbiter_enrollment_failing").described(
         "The leader has failed to add, replace or remove the arbiter's object, and keeps trying.",

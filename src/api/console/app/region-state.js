@@ -9,7 +9,7 @@ import { counted, duration } from './words.js';
 
 /**
  * @import { Level } from './levels.js'
- * @import { Availability, Condition, Region, Share } from './schemas.js'
+ * @import { Availability, Condition, Region, RegionRisk, Share } from './schemas.js'
  * @import { Status } from './status.js'
  * @typedef {{ text: string, level: Level }} Fact
  * @typedef {{ level: Level, problems: string[], replication: string[] }} Description
@@ -220,12 +220,20 @@ export function describeRegion(region, status) {
  * Describes the arbiter of two regions, and what the loss of a region would do to pushes.
  * @param {NonNullable<Status['arbiter']>} arbiter
  */
-export function describeArbiter({ state, holder, blocked_pushes: blocked = [] }) {
+export function describeArbiter({ state, holder, other_region: other, blocked_pushes: blocked = [] }) {
   if (state === 'ready') {
     return blocked.length ? `The arbiter is ready, but pushes to ${blocked.join(', ')} would stop if a region failed. The policy on-unmet=accept allows them with one replica.`
       : 'The arbiter is ready. Pushes continue if either region fails.';
   }
-  if (state === 'held') return `${holder} holds the arbiter, so the other region cannot take over.`;
+  if (state === 'held') return `${holder} holds the arbiter, so ${other ?? 'the other region'} cannot take over.`;
   if (state === 'unused') return 'The arbiter is unused. It needs exactly two voters that have the setting.';
   return `The arbiter is ${state === 'pending' ? 'not ready yet' : state}${holder ? `, and ${holder} held it when it was last read` : ''}. Pushes can stop if a region fails.`;
+}
+
+/**
+ * Counts the tags that the loss of a region would make unavailable.
+ * @param {RegionRisk} loss
+ */
+export function describeTagsAtRisk({ unknown, truncated, unpullable_tags: tags }) {
+  return unknown ? 'impact unknown' : `${truncated ? 'more than ' : ''}${counted(tags.length, 'tag')} at risk`;
 }

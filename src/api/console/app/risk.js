@@ -4,7 +4,7 @@ import { html, useState } from './vendor/preact-htm.js';
 import { useLive } from './api.js';
 import { Impact } from './impact.js';
 import { FailoverPaths, InUseAtRisk } from './in-use.js';
-import { describeArbiter } from './region-state.js';
+import { describeArbiter, describeTagsAtRisk } from './region-state.js';
 import { Answer, Command } from './ui.js';
 import { bytes, counted, duration, list, sh } from './words.js';
 
@@ -22,11 +22,13 @@ function Repair({ status }) {
 function Loss({ of }) {
   const { lose, unpullable_tags: tags, unpullable_in_use: inUse, unavailable = [] } = of;
   const stopsPulls = of.blocked_tag_reads?.length || of.blocked_pulls || Object.values(of.consumers ?? {}).includes('none');
-  return html`<section class="health ${tags.length || inUse || stopsPulls || unavailable.length ? 'ill' : 'well'}" role="status">
-    <h2>${tags.length ? `${of.truncated ? 'More than ' : ''}${counted(tags.length, 'tag')} would become unavailable`
+  return html`<section class="health ${of.unknown || tags.length || inUse || stopsPulls || unavailable.length ? 'ill' : 'well'}" role="status">
+    <h2>${of.unknown ? `The impact of losing ${lose} is unknown`
+      : tags.length ? `${of.truncated ? 'More than ' : ''}${counted(tags.length, 'tag')} would become unavailable`
       : inUse ? 'Images in use would become unavailable' : stopsPulls ? `Some pulls would fail without ${lose}`
         : unavailable.length ? `No further image would become unavailable without ${lose}` : `All images would remain available without ${lose}`}</h2>
-    <p>${of.single_copy_blobs ? `${lose} holds the only replica of ${counted(of.single_copy_blobs, 'blob')} (${bytes(of.single_copy_bytes)}).`
+    <p>${of.unknown ? `${lose} may have accepted pushes that this node has not seen.`
+      : of.single_copy_blobs ? `${lose} holds the only replica of ${counted(of.single_copy_blobs, 'blob')} (${bytes(of.single_copy_bytes)}).`
       : `No blob has its only replica in ${lose}.`}</p>
     ${unavailable.length > 0 && html`<p>Already unavailable: ${unavailable.join(', ')}. Tags that only those regions store are listed under them.</p>`}</section>
     ${tags.length > 0 && html`<h2>Tags at risk in ${lose}</h2>
@@ -41,13 +43,14 @@ export default function RiskPage({ status, rest }) {
   const [chosen, choose] = useState(rest);
   return html`<h1>Risk</h1><${Repair} status=${status} />
     <${Answer} of=${live} what="risk report">${({ regions, now, shared_stores: stores = [], unmet_pushes: unmet }) => {
-      const worst = [...regions].sort((a, b) => b.unpullable_tags.length - a.unpullable_tags.length)[0];
+      const worst = [...regions].sort((a, b) => Number(b.unknown ?? false) - Number(a.unknown ?? false)
+        || b.unpullable_tags.length - a.unpullable_tags.length)[0];
       const of = regions.find(region => region.lose === chosen) ?? worst;
       if (!of) return html`<p>No region stores images.</p>`;
       return html`${now?.arbiter && html`<p>${describeArbiter(now.arbiter)}</p>`}
         <${Impact} when="now" of=${now} /><fieldset class="choice"><legend>Impact of losing a region</legend>${regions.map(region => html`
         <label><input type="radio" name="region" checked=${region === of} onChange=${() => choose(region.lose)} />
-          <strong>${region.lose}</strong> <span>${region.truncated ? 'more than ' : ''}${counted(region.unpullable_tags.length, 'tag')} at risk</span></label>`)}</fieldset>
+          <strong>${region.lose}</strong> <span>${describeTagsAtRisk(region)}</span></label>`)}</fieldset>
         <${Loss} of=${of} /><${Impact} when="without ${of.lose}" of=${{ ...of, unpullable_tags: [], unpullable_in_use: null }} />
         <${InUseAtRisk} region=${of.lose} found=${of.unpullable_in_use} />
         ${stores.map(loss => html`<h2>Shared store of ${loss.regions.join(', ')}</h2><p>${loss.store}</p><${Impact} when="without that store" of=${loss} />`)}
