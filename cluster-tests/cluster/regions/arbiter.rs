@@ -87,7 +87,7 @@ async fn a_region_that_missed_writes_serves_stale_pulls_and_refuses_writes() {
     let status = output_text(&roadstead(&cluster, &["status"]));
     let names_holder = |line: &str| line.starts_with("arbiter: ") && line.contains("r2");
     assert!(status.lines().any(names_holder), "{status}");
-    let risk = client.get("/api/v1/risk?lose=r2").await;
+    let risk = client.get("/api/v1/risk?lose=r2").await.unwrap();
     let risk: serde_json::Value = risk.json().await.unwrap();
     assert_eq!(risk["unknown"], true, "{risk}");
 
