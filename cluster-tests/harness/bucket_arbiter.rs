@@ -28,13 +28,15 @@ impl BucketArbiter {
     /// Starts two regions that keep their blobs on disk and accept pushes with one replica. Does not
     /// wait for the arbiter.
     pub async fn start_cluster(&self, env: &[(&str, &str)]) -> Cluster {
-        let region_envs = self.proxies.each_ref().map(|proxy| self.settings(proxy));
+        let region_envs = [self.settings(0), self.settings(1)];
         let cluster = Cluster::start_each(&region_envs, env).await;
         put_policy(&cluster.client(0), "*", json!({"on-unmet": "accept"})).await;
         cluster
     }
 
-    fn settings(&self, proxy: &Flaky) -> Vec<(String, String)> {
+    /// Returns the environment variables with which a node of region `i` uses the arbiter.
+    pub fn settings(&self, i: usize) -> Vec<(String, String)> {
+        let proxy = &self.proxies[i];
         let settings = self.objects.settings_through(PREFIX, proxy.address);
         settings
             .into_iter()

@@ -48,6 +48,7 @@ pub mod sign_in;
 pub mod signer;
 pub mod timing;
 pub mod tools;
+pub mod two_regions;
 pub mod user;
 pub mod wait;
 

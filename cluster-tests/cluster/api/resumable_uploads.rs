@@ -223,14 +223,6 @@ async fn retry_does_not_wait_for_stalled_connection() {
     assert!(stalled.is_err() || stalled.unwrap().status() == 400);
 }
 
-/// Returns the total size of the staged uploads in region `i`.
-fn staged_bytes(cluster: &Cluster, i: usize) -> u64 {
-    let files = std::fs::read_dir(cluster.data_dir(i).join("blobs/staging")).unwrap();
-    files
-        .map(|file| file.unwrap().metadata().map_or(0, |m| m.len()))
-        .sum()
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn interrupted_request_can_be_resent_in_full() {
     let cluster = Cluster::start(3).await;
@@ -244,7 +236,7 @@ async fn interrupted_request_can_be_resent_in_full() {
         let stalled = client.request(method.clone(), &path);
         let stalled = stalled.query(&[("digest", digest.to_string())]);
         let stalled = stalled.body(stalling_body(rest.slice(..2 << 20))).send();
-        let has_arrived = || async { (staged_bytes(&cluster, 0) > 1 << 20).then_some(()) };
+        let has_arrived = || async { (cluster.staged_bytes(0) > 1 << 20).then_some(()) };
         tokio::select! {
             _ = stalled => panic!("the server responded to an unfinished body"),
             () = eventually("the bytes have arrived", Duration::from_secs(10), has_arrived) => {}

@@ -1,37 +1,21 @@
 //! Tests the failover between two regions with an arbiter, and failures of the arbiter itself.
 
+use std::pin::pin;
 use std::time::{Duration, Instant};
 
-use crate::harness::client::Image;
+use futures_util::{StreamExt, stream};
+use reqwest::{Body, Method};
+use tokio::sync::oneshot;
+
+use crate::harness::client::{Image, random_bytes};
 use crate::harness::cluster::Cluster;
 use crate::harness::commands::{output_text, roadstead};
 use crate::harness::recovery::REPOSITORY;
 use crate::harness::report_duration;
+use crate::harness::two_regions::{TIMEOUT, pull, push, start_with_image, wait_until_redundant};
 use crate::harness::wait::eventually;
 
-pub(super) const TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_FAILOVER_TIME: Duration = Duration::from_secs(15);
-
-/// Pushes the image of `tag` to region `i`, without a retry.
-pub(super) async fn push(cluster: &Cluster, i: usize, tag: &str) {
-    let (client, image) = (cluster.client(i), Image::small(tag));
-    let status = client.push(REPOSITORY, tag, &image).await.unwrap();
-    assert_eq!(status, 201, "the push of {tag} to {}", cluster.name(i));
-}
-
-/// Pulls the image that [`push`] pushed as `tag` from region `i`.
-pub(super) async fn pull(cluster: &Cluster, i: usize, tag: &str) {
-    let (client, image) = (cluster.client(i), Image::small(tag));
-    client.pull(REPOSITORY, tag, &image).await.unwrap();
-}
-
-/// Waits until every blob is in both of the first two regions, and either one can fail.
-pub(super) async fn wait_until_redundant(cluster: &Cluster) {
-    cluster.wait_healthy(TIMEOUT).await;
-    for i in 0..2 {
-        cluster.wait_for_arbiter(i, "ready").await;
-    }
-}
 
 async fn wait_for_holder(cluster: &Cluster, observer: usize, holder: usize) {
     eventually("the status names the holder", TIMEOUT, || async {
@@ -43,9 +27,7 @@ async fn wait_for_holder(cluster: &Cluster, observer: usize, holder: usize) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn either_region_can_fail_and_rejoin() {
-    let mut cluster = Cluster::start_with_arbiter(&[]).await;
-    push(&cluster, 0, "before").await;
-    wait_until_redundant(&cluster).await;
+    let mut cluster = start_with_image().await;
     let leader = cluster.leader().await;
     for lost in [leader, 1 - leader] {
         let survivor = 1 - lost;
@@ -64,9 +46,7 @@ async fn either_region_can_fail_and_rejoin() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn a_region_that_missed_writes_serves_stale_pulls_and_refuses_writes() {
-    let mut cluster = Cluster::start_with_arbiter(&[]).await;
-    push(&cluster, 0, "before").await;
-    wait_until_redundant(&cluster).await;
+    let mut cluster = start_with_image().await;
     cluster.kill(0);
     push(&cluster, 1, "missed").await;
     cluster.kill(1);
@@ -103,9 +83,7 @@ async fn a_region_that_missed_writes_serves_stale_pulls_and_refuses_writes() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn exactly_one_side_of_a_partition_accepts_writes() {
-    let cluster = Cluster::start_with_arbiter(&[]).await;
-    push(&cluster, 0, "before").await;
-    wait_until_redundant(&cluster).await;
+    let cluster = start_with_image().await;
     cluster.partition(0);
     let attempt = async |i: usize| {
         let (client, tag) = (cluster.client(i), cluster.name(i));
@@ -183,4 +161,60 @@ async fn pushes_resume_within_the_failover_time_at_80_ms() {
         report_duration(&description, killed_at.elapsed(), MAX_FAILOVER_TIME);
         cluster.run(lost);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "slow"]
+async fn an_upload_in_progress_survives_the_loss_of_the_other_region_at_150_ms() {
+    let env = [("ROADSTEAD_RAFT__PROFILE", "global")];
+    let mut cluster = Cluster::start_with_arbiter_at(Duration::from_millis(150), &env).await;
+    wait_until_redundant(&cluster).await;
+    for (seed, role) in [(1, "leader"), (2, "follower")] {
+        let leader = cluster.leader().await;
+        let lost = if role == "leader" { leader } else { 1 - leader };
+        let image = Image::new(role, vec![random_bytes(seed, 8 << 20)]);
+        let pushed = push_during_kill(&mut cluster, lost, role, &image);
+        // A push must not wait for the transfer to the lost region, which can last for minutes.
+        let pushed = tokio::time::timeout(TIMEOUT, pushed).await;
+        assert!(pushed.is_ok(), "the push hangs without the {role}");
+
+        cluster.run(lost);
+        wait_until_redundant(&cluster).await;
+        let client = cluster.client(lost);
+        client.pull(REPOSITORY, role, &image).await.unwrap();
+    }
+}
+
+/// Pushes `image` to the region other than `lost`, without a retry. Holds back the second half of the
+/// layer until `lost` has received a part of the first half, and has been killed.
+async fn push_during_kill(cluster: &mut Cluster, lost: usize, tag: &str, image: &Image) {
+    let client = cluster.client(1 - lost);
+    let path = format!("/v2/{REPOSITORY}/blobs/uploads/");
+    let started = client.request(Method::POST, &path).send().await.unwrap();
+    assert_eq!(started.status(), 202);
+    let location = started.headers()["location"].to_str().unwrap();
+
+    let (digest, layer) = &image.blobs[1];
+    let middle = layer.len() / 2;
+    let (head, tail) = (layer.slice(..middle), layer.slice(middle..));
+    let (release, released) = oneshot::channel::<()>();
+    let held_tail = stream::once(async move { released.await.map(|()| tail) });
+    let chunks = stream::iter([Ok::<_, oneshot::error::RecvError>(head)]).chain(held_tail);
+    let request = client.request(Method::PUT, location);
+    let request = request.query(&[("digest", digest.to_string())]);
+    let mut upload = pin!(request.body(Body::wrap_stream(chunks)).send());
+    let has_arrived = || async { (cluster.staged_bytes(lost) > 1 << 20).then_some(()) };
+    tokio::select! {
+        response = &mut upload => panic!("the unfinished upload has ended: {response:?}"),
+        () = eventually("the layer is being replicated", TIMEOUT, has_arrived) => {}
+    }
+    cluster.kill(lost);
+    release.send(()).expect("the upload is still open");
+    assert_eq!(upload.await.unwrap().status(), 201);
+
+    let (digest, config) = &image.blobs[0];
+    let status = client.push_blob(REPOSITORY, digest, config.clone()).await;
+    assert_eq!(status.unwrap(), 201);
+    let put = client.put_manifest(REPOSITORY, tag, image.manifest.clone());
+    assert_eq!(put.await.unwrap().status(), 201);
 }

@@ -5,12 +5,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio::task::JoinSet;
 
-use super::arbiter::{TIMEOUT, pull, push, wait_until_redundant};
 use crate::harness::client::Image;
 use crate::harness::cluster::Cluster;
 use crate::harness::cluster::arbiter::arbiter_env;
 use crate::harness::commands::run_line;
 use crate::harness::recovery::REPOSITORY;
+use crate::harness::two_regions::{TIMEOUT, pull, push, wait_until_redundant};
 use crate::harness::wait::eventually;
 
 /// Advances log time often enough for a one-second grace period.

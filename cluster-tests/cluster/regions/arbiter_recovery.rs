@@ -4,12 +4,12 @@ use std::process::Output;
 
 use serde_json::Value;
 
-use super::arbiter::{TIMEOUT, pull, push, wait_until_redundant};
 use crate::harness::cluster::Cluster;
 use crate::harness::cluster::arbiter::arbiter_env;
 use crate::harness::commands::{command, expect_success, output_text, run_async, run_line};
 use crate::harness::images::run;
 use crate::harness::recovery::{give_up_lost_regions, path_str, wait_until_writable};
+use crate::harness::two_regions::{TIMEOUT, pull, push, start_with_image};
 
 /// Runs `recover` on r1 with a configuration file and `options`, and declares r2 lost.
 fn recover(cluster: &Cluster, options: &[&str]) -> Output {
@@ -48,9 +48,7 @@ async fn assert_recovered(cluster: &mut Cluster) {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn recover_is_refused_until_the_holder_has_stopped() {
-    let mut cluster = Cluster::start_with_arbiter(&[]).await;
-    push(&cluster, 0, "before").await;
-    wait_until_redundant(&cluster).await;
+    let mut cluster = start_with_image().await;
     cluster.kill(0);
     push(&cluster, 1, "missed").await;
     // At a new address, only the arbiter shows that r2 is running, as in a partition.
@@ -74,9 +72,7 @@ async fn recover_is_refused_until_the_holder_has_stopped() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn recover_continues_without_the_arbiter_only_on_request() {
-    let mut cluster = Cluster::start_with_arbiter(&[]).await;
-    push(&cluster, 0, "before").await;
-    wait_until_redundant(&cluster).await;
+    let mut cluster = start_with_image().await;
     cluster.kill(0);
     cluster.kill(1);
     std::fs::remove_file(cluster.arbiter_object()).unwrap();
@@ -90,8 +86,7 @@ async fn recover_continues_without_the_arbiter_only_on_request() {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "slow"]
 async fn a_restored_copy_leaves_the_arbiter_of_the_original_unchanged() {
-    let mut original = Cluster::start_with_arbiter(&[]).await;
-    push(&original, 0, "before").await;
+    let mut original = start_with_image().await;
     let backup = original.dir().join("backup");
     let line = format!("backup create {}", backup.display());
     run_line(&original, &line, true);

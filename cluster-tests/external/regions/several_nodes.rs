@@ -55,11 +55,7 @@ async fn cluster_with<const N: usize>(
 
 /// Returns the role of node `i` as r1 reports it, or `None` unless the node is up.
 async fn role(cluster: &Cluster, i: usize) -> Option<String> {
-    let status = cluster.status(0).await?;
-    let regions = status["regions"].as_array()?.iter();
-    let mut nodes = regions.flat_map(|region| region["nodes"].as_array().into_iter().flatten());
-    let entry = nodes.find(|node| node["peer"] == cluster.advertised(i))?;
-    (entry["state"] == "up").then(|| entry["role"].as_str().unwrap().to_owned())
+    cluster.role_in(&cluster.status(0).await?, i)
 }
 
 async fn wait_for_role(cluster: &Cluster, i: usize, expected: &str) {

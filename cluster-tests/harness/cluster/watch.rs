@@ -42,6 +42,22 @@ impl Cluster {
         self.client(i).json("/api/v1/status").await
     }
 
+    /// Returns the role that `status` reports for node `i`, or `None` unless the node is up.
+    pub fn role_in(&self, status: &Value, i: usize) -> Option<String> {
+        let regions = status["regions"].as_array()?.iter();
+        let mut nodes = regions.flat_map(|region| region["nodes"].as_array().into_iter().flatten());
+        let entry = nodes.find(|node| node["peer"] == self.advertised(i))?;
+        (entry["state"] == "up").then(|| entry["role"].as_str().unwrap().to_owned())
+    }
+
+    /// Returns the total size of the uploads and replicas that region `i` is receiving.
+    pub fn staged_bytes(&self, i: usize) -> u64 {
+        let files = std::fs::read_dir(self.data_dir(i).join("blobs/staging")).unwrap();
+        files
+            .map(|file| file.unwrap().metadata().map_or(0, |m| m.len()))
+            .sum()
+    }
+
     /// Waits until a running region reports a running leader, and returns the leader's index.
     pub async fn leader(&self) -> usize {
         eventually(
