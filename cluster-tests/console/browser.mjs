@@ -3,13 +3,15 @@
 
 import assert from 'node:assert/strict';
 import { existsSync } from 'node:fs';
-import { readFile } from 'node:fs/promises';
+import { mkdir, readFile } from 'node:fs/promises';
 import { createRequire } from 'node:module';
 import { chromium } from 'playwright-core';
 
 const AXE = await readFile(createRequire(import.meta.url).resolve('axe-core/axe.min.js'), 'utf8');
 /// With ROADSTEAD_PAGES=1 pages are tried as they stand in the source, without building the program anew.
 const PAGES = process.env.ROADSTEAD_PAGES && new URL('../../src/api/console/app/', import.meta.url);
+/** The directory for screenshots, if they are requested. */
+export const PICTURES = process.env.ROADSTEAD_PICTURES;
 
 export const open = () => chromium.launch({ executablePath: process.env.CHROMIUM ?? '/usr/bin/chromium', args: ['--no-sandbox'] });
 
@@ -68,4 +70,11 @@ export async function openMenu(page, within = page) {
   await dialogClosed(page);
   await within.getByRole('button', { name: /^Actions for/ }).first().click();
   await within.getByRole('button', { name: /^Actions for/, expanded: true }).waitFor();
+}
+
+/** Saves a screenshot as `name`, if screenshots are requested. */
+export async function savePicture(page, name, fullPage = true) {
+  if (!PICTURES) return;
+  await mkdir(PICTURES, { recursive: true });
+  await page.screenshot({ path: `${PICTURES}/${name.replaceAll(/[^a-z0-9]+/g, '-')}.png`, fullPage });
 }

@@ -19,7 +19,7 @@ async function isFree(port) {
 }
 
 /// `count` ports in a row for registries, for peers and for operators above them.
-async function freePorts(count) {
+export async function freePorts(count) {
   for (;;) {
     const first = 20000 + 40 * Math.floor(Math.random() * 300);
     const needed = [0, 10, 20].flatMap(kind => Array.from({ length: count + 1 }, (_, n) => first + kind + n));

@@ -2,11 +2,11 @@
 
 import assert from 'node:assert/strict';
 import { execFile, spawnSync } from 'node:child_process';
-import { mkdir } from 'node:fs/promises';
 import { after, afterEach, before, beforeEach, test } from 'node:test';
 import { promisify } from 'node:util';
 import { adminTests } from './admin.mjs';
-import { accessible, dialogClosed, login, open, openMenu, visitor } from './browser.mjs';
+import { arbiterTests } from './arbiter.mjs';
+import { PICTURES, accessible, dialogClosed, login, open, openMenu, savePicture, visitor } from './browser.mjs';
 import { Cluster, PROGRAM, REGIONS, until } from './cluster.mjs';
 import { formTests } from './forms.mjs';
 import { imageTests } from './images.mjs';
@@ -31,7 +31,6 @@ const DIALOGS = {
   delete: ['images/shop/web', 'Delete …', dialog => dialog.getByText('This deletes').waitFor()],
   'delete-image': ['image/shop/web:v1.4.0', 'Delete image …', dialog => dialog.getByText('This deletes').waitFor()],
 };
-const PICTURES = process.env.ROADSTEAD_PICTURES;
 
 let browser, cluster, page, complaints, close;
 const commands = new Set();
@@ -102,9 +101,7 @@ for (const [way, options] of Object.entries(WAYS)) {
       await accessible(seen.page);
       const overflow = await seen.page.evaluate(() => document.documentElement.scrollWidth - innerWidth);
       assert.ok(overflow <= 0, `${name} is ${overflow} pixels too wide`);
-      if (!PICTURES) return;
-      await mkdir(PICTURES, { recursive: true });
-      await seen.page.screenshot({ path: `${PICTURES}/${name.replaceAll(/[^a-z0-9]+/g, '-')}-${way}.png`, fullPage });
+      await savePicture(seen.page, `${name}-${way}`, fullPage);
     };
     await look('login');
     await login(seen.page, 'admin', cluster.password);
@@ -353,6 +350,7 @@ overviewTests({ current: () => ({ page, cluster }), row, remember });
 imageTests({ current: () => ({ page, cluster }), go, row, button, act });
 adminTests({ current: () => ({ page, cluster }), go, row, button, act, remember });
 formTests({ current: () => ({ page, cluster }), go, row, button, act });
+arbiterTests({ current: () => ({ browser }) });
 
 test('what dies with a region is found, and brought to another', async () => {
   await go('policies');
