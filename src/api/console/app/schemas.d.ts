@@ -41,6 +41,7 @@ export type ArbiterReport = {
   blocked_pushes?: Array<string>;
   holder: string | null;
   location: string | null;
+  other_region?: string | null;
   problem: string | null;
   state: ArbiterState;
 };
@@ -1356,6 +1357,7 @@ export type RegionRisk = {
   staleness_ms: number | null;
   truncated: boolean;
   unavailable?: Array<string>;
+  unknown?: boolean;
   unpullable_in_use?: UnpullableInUse | null;
   unpullable_tags: Array<string>;
 };
