@@ -157,6 +157,8 @@ impl Deployment {
         let names: Vec<String> = (0..MACHINES)
             .chain([SHARED])
             .map(|i| format!("IP:{}", machines.ip(i)))
+            // HAProxy's `verifyhost` matches only DNS names.
+            .chain(["DNS:registry.example.com".to_owned()])
             .collect();
         make_certificate(&machines.dir().display().to_string(), &names.join(","));
         let pem: Vec<u8> = std::fs::read(machines.dir().join("cert")).unwrap();
@@ -262,8 +264,8 @@ impl Deployment {
         let config = self
             .localize(0, &code_blocks(&read_page(page), "haproxy")[0])
             .replace(
-                "default-server",
-                &format!("default-server ssl verify required ca-file {dir}/cert"),
+                "default-server check",
+                &format!("default-server ssl verify required ca-file {dir}/cert verifyhost registry.example.com check"),
             )
             .replace(
                 "bind :5000",

@@ -15,7 +15,7 @@ use crate::harness::wait::eventually;
 
 /// The newest region is the nearest one, so it gets all requests as soon as its health checks pass.
 const NEAREST_FIRST: [usize; 5] = [4, 3, 2, 0, 1];
-const BACKENDS: [&str; 3] = ["fresh", "pulls", "pushes"];
+const BACKENDS: [&str; 4] = ["fresh", "serving", "pulls", "pushes"];
 /// Placement ranks the regions by repository, so one repository could hide an omitted region.
 const REPOSITORIES: usize = 8;
 
@@ -53,7 +53,10 @@ async fn haproxy_command(socket: &Path, command: &str) -> String {
 
 /// Sends no new requests to `region`, and lets those in progress finish.
 async fn take_out(socket: &Path, region: &str) {
-    for (backend, state) in BACKENDS.into_iter().zip(["maint", "drain", "drain"]) {
+    for (backend, state) in BACKENDS
+        .into_iter()
+        .zip(["maint", "maint", "drain", "drain"])
+    {
         let command = format!("set server {backend}/{region} state {state}");
         assert_eq!(haproxy_command(socket, &command).await.trim(), "");
     }

@@ -3,9 +3,11 @@
 mod drills;
 mod logins;
 mod membership;
+mod slow_regions;
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
+use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -26,11 +28,13 @@ use crate::harness::commands::{expect_success, roadstead};
 use crate::harness::daemons::{Daemon, make_certificate};
 use crate::harness::layer_mib;
 use crate::harness::ports::free_port;
+use crate::harness::tools::go_bin;
 use crate::harness::wait::eventually;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 pub const TRUSTED: [(&str, &str); 1] = [("ROADSTEAD_REGISTRY__TRUSTED_PROXIES", "127.0.0.1/32")];
 const CLIENT_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(127, 0, 0, 77));
+const DEBIAN_NGINX: &str = "nginx";
 
 pub struct Balancer {
     daemon: Daemon,
@@ -41,12 +45,18 @@ pub struct Balancer {
 
 /// Returns the manual's configuration in `language`, with the addresses of the cluster's regions.
 fn documented(language: &str, cluster: &Cluster) -> String {
-    let page = include_str!("../../../../docs/install/load-balancing.md");
+    let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("docs/install/load-balancing.md");
+    let page = std::fs::read_to_string(path).unwrap();
     let (_, after) = page.split_once(&format!("```{language}\n")).unwrap();
     let config = after.split_once("```").unwrap().0.to_owned();
     (0..3).fold(config, |config, i| {
         config.replace(&format!("192.0.2.{}:5000", i + 1), &cluster.registry(i))
     })
+}
+
+/// Returns the path of the nginx that `.ci/install current_nginx` installs.
+fn current_nginx() -> String {
+    format!("{}/conda/nginx/bin/nginx", go_bin().display())
 }
 
 /// Returns a directory with the files `cert` and `key`, and its path.
@@ -77,6 +87,14 @@ impl Balancer {
     }
 
     async fn edited_nginx(cluster: &Cluster, edit: impl Fn(String) -> String) -> Balancer {
+        Balancer::nginx_program(DEBIAN_NGINX, cluster, edit).await
+    }
+
+    async fn nginx_program(
+        program: &str,
+        cluster: &Cluster,
+        edit: impl Fn(String) -> String,
+    ) -> Balancer {
         let (dir, root) = certified_dir();
         let [address, tls_address] = [(); 2].map(|()| free_port(Ipv4Addr::LOCALHOST));
         // The guide leaves HTTP/2 off for its small window, but it must work too.
@@ -90,9 +108,9 @@ impl Balancer {
             .map(|name| format!("{name}_temp_path {root}/{name};"))
             .concat();
         let config = format!(
-            "daemon off; user root; pid {root}/pid; error_log stderr; events {{}} http {{ access_log off; {paths} {config} }}"
+            "daemon off; user root; pid {root}/pid; error_log stderr; events {{ worker_connections 1024; }} http {{ access_log off; {paths} {config} }}"
         );
-        Balancer::run(["nginx", "-c"], dir, &config, [address, tls_address]).await
+        Balancer::run([program, "-c"], dir, &config, [address, tls_address]).await
     }
 
     async fn run(
@@ -255,6 +273,14 @@ async fn planned_work_cuts_no_transfer_through_haproxy() {
 async fn planned_work_cuts_no_transfer_through_nginx() {
     let cluster = Cluster::start_with(3, &TRUSTED).await;
     let balancer = Balancer::nginx(&cluster).await;
+    planned_work_cuts_no_transfer(cluster, balancer, false).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "needs conda-forge's nginx: just long nginx"]
+async fn planned_work_cuts_no_transfer_through_current_nginx() {
+    let cluster = Cluster::start_with(3, &TRUSTED).await;
+    let balancer = Balancer::nginx_program(&current_nginx(), &cluster, |config| config).await;
     planned_work_cuts_no_transfer(cluster, balancer, false).await;
 }
 
