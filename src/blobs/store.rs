@@ -49,7 +49,7 @@ use crate::util::shared::share;
 use crate::util::tasks::blocking;
 use crate::util::telemetry::Metrics;
 use crate::util::volume::{Stalled, Volume, is_unusable};
-use crate::util::volume_probe::Layout;
+use crate::util::volume_probe::{Layout, StagingDirectory};
 use crate::util::worklist::Feed;
 
 /// The verified content of a blob, in chunks.
@@ -59,10 +59,19 @@ pub type ByteStream = Pin<Box<dyn Stream<Item = io::Result<Bytes>> + Send>>;
 const CHECKSUM_LOCK_COUNT: usize = 32;
 /// The capacity of the [`BadCopy`] channel. Reports that do not fit are left to an inventory.
 const MAX_PENDING_REPORTS: usize = 1024;
-const LAYOUT: Layout = Layout {
-    landmarks: &["node", "staging"],
-    directories: &["staging", "sha256"],
-};
+
+/// Returns the layout of the blob directory of `node`.
+fn volume_layout(node: NodeId) -> Layout {
+    Layout {
+        landmarks: &["node", "staging"],
+        directories: &["staging", "sha256"],
+        staging: Some(StagingDirectory {
+            name: "staging",
+            owner_file: "node",
+            owner: node.to_string(),
+        }),
+    }
+}
 
 /// A node's blob storage. Clones share their state.
 #[derive(Clone)]
@@ -181,7 +190,7 @@ impl BlobStore {
             .map(Arc::new)
             .zip(bucket_state.map(|(owner, _)| owner));
         let (bad_copies, reports) = mpsc::channel(MAX_PENDING_REPORTS);
-        let volume = Volume::with_layout(root, LAYOUT);
+        let volume = Volume::with_layout(root, volume_layout(node));
         let inner = Inner {
             root: root.to_owned(),
             location: StorageLocation::new(bucket, migration, role != Claim::Reads),

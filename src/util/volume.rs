@@ -275,9 +275,9 @@ impl Volume {
 
     /// Probes `dir` now, and fails if the volume does. Blocks.
     pub(crate) fn check_directory(&self, dir: &Path) -> io::Result<()> {
-        match self.shared.probes.probe(dir, false) {
+        match self.shared.probes.probe_content(dir, false) {
             Err(error) if is_shortage(&error) => Ok(()),
-            result => result,
+            result => result.map(drop),
         }
     }
 

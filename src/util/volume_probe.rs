@@ -3,10 +3,14 @@
 //! Each round probes one of the volume's main directories, and every directory in which a real
 //! operation or an earlier probe has failed. The error of a real operation never counts by itself,
 //! because one damaged file or a client may have caused it.
+//!
+//! On a volume with a staging directory, a probe also moves a file from there and removes it, as an
+//! upload does. That file has one fixed name, which is no digest, so a directory that refuses the
+//! removal keeps at most one.
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::os::unix::fs::{FileExt, OpenOptionsExt};
+use std::os::unix::fs::{DirBuilderExt, FileExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::{fs, io};
@@ -14,6 +18,7 @@ use std::{fs, io};
 use rustix::fs::{Advice, Mode, OFlags, fadvise};
 use rustix::io::Errno;
 
+use crate::util::durability::sync_parent;
 use crate::util::locks::Locked;
 
 /// The number of consecutive failures after which a directory is failing.
@@ -21,16 +26,25 @@ const MIN_FAILURES: u32 = 3;
 /// Limits the syncs of one round. A fault of the whole volume shows in any directory.
 const MAX_WATCHED_DIRECTORIES: usize = 8;
 /// The name that a probe has for an instant, unless it uses `O_TMPFILE`.
-const PROBE_NAME: &str = ".write-probe";
+pub(crate) const PROBE_NAME: &str = ".write-probe";
 const CONTENT: [u8; 5] = *b"probe";
 
 /// The entries that a volume's root directory is expected to have.
-#[derive(Clone, Copy, Default)]
+#[derive(Default)]
 pub(crate) struct Layout {
     /// At least one of these exists while the volume is mounted. No write creates them.
     pub landmarks: &'static [&'static str],
     /// The main directories. If there are none, the root is probed.
     pub directories: &'static [&'static str],
+    pub staging: Option<StagingDirectory>,
+}
+
+/// The main directory in which files are written before they are renamed into the others.
+pub(crate) struct StagingDirectory {
+    pub name: &'static str,
+    /// A missing staging directory is created again only while this file contains `owner`.
+    pub owner_file: &'static str,
+    pub owner: String,
 }
 
 /// A directory whose probes keep failing.
@@ -47,6 +61,8 @@ pub(super) struct Probes {
     pub root: PathBuf,
     pub layout: Layout,
     state: Mutex<State>,
+    /// Held while a probe may have a name, which all probes share.
+    name_lock: Mutex<()>,
 }
 
 #[derive(Default)]
@@ -85,6 +101,7 @@ impl Probes {
             root: root.to_owned(),
             layout,
             state: Mutex::default(),
+            name_lock: Mutex::default(),
         }
     }
 
@@ -110,6 +127,7 @@ impl Probes {
 
     /// Probes the directories that are due, and calls `after_each` for each of them. Blocks.
     pub fn run_round(&self, after_each: impl Fn()) {
+        self.restore_staging();
         for (dir, is_watched) in self.next_round() {
             let result = self.probe(&dir, is_watched);
             self.record(dir, result);
@@ -144,17 +162,51 @@ impl Probes {
         [(main, false)].into_iter().chain(watched).collect()
     }
 
-    /// Probes `dir` once. If a write would create it, probes its parent instead. Blocks.
-    pub fn probe(&self, dir: &Path, is_named: bool) -> io::Result<()> {
+    /// Creates a missing staging directory, unless the volume is not the owner's.
+    fn restore_staging(&self) {
+        let Some(staging) = &self.layout.staging else {
+            return;
+        };
+        let path = self.root.join(staging.name);
+        let is_own_volume = || {
+            let owner = fs::read_to_string(self.root.join(staging.owner_file));
+            owner.is_ok_and(|owner| owner.trim() == staging.owner)
+        };
+        // If this fails, the directory's probe fails too.
+        if path.try_exists().is_ok_and(|exists| !exists)
+            && is_own_volume()
+            && fs::DirBuilder::new().mode(0o700).create(&path).is_ok()
+            && sync_parent(&path).is_ok()
+        {
+            tracing::warn!(path = %path.display(), "the staging directory was missing, and was created again; uploads that were in progress must be repeated");
+        }
+    }
+
+    /// Tests once whether a file can be stored in `dir`.
+    fn probe(&self, dir: &Path, is_named: bool) -> io::Result<()> {
+        let Some(staging) = &self.layout.staging else {
+            return self.probe_content(dir, is_named).map(drop);
+        };
+        let staging = self.root.join(staging.name);
+        let _name = self.name_lock.locked();
+        if dir == staging {
+            return self.probe_content(dir, true).map(drop);
+        }
+        move_and_remove(&staging, self.probe_content(dir, is_named)?)
+    }
+
+    /// Writes and reads a file in `dir`, or in its parent if a write would create `dir`. Returns the
+    /// directory that it used. Blocks.
+    pub fn probe_content<'a>(&self, dir: &'a Path, is_named: bool) -> io::Result<&'a Path> {
         let mut landmarks = self.layout.landmarks.iter();
         let is_required = dir == self.root || landmarks.any(|name| dir == self.root.join(name));
         match (write_and_read(dir, is_named), dir.parent()) {
             (Err(error), Some(parent))
                 if error.kind() == io::ErrorKind::NotFound && !is_required =>
             {
-                self.probe(parent, is_named)
+                self.probe_content(parent, is_named)
             }
-            (result, _) => result,
+            (result, _) => result.map(|()| dir),
         }
     }
 
@@ -200,14 +252,43 @@ fn write_and_read(dir: &Path, is_named: bool) -> io::Result<()> {
     Ok(())
 }
 
+/// Renames an empty file from `staging` into `dir`, and removes it.
+fn move_and_remove(staging: &Path, dir: &Path) -> io::Result<()> {
+    let (from, to) = (staging.join(PROBE_NAME), dir.join(PROBE_NAME));
+    // This failure is not one of `dir`. The probe of the staging directory reports it.
+    if create(&from).is_err() {
+        return Ok(());
+    }
+    let Err(error) = fs::rename(&from, &to) else {
+        return remove(&to);
+    };
+    let _ = fs::remove_file(&from);
+    if !is_storage_error(&error) {
+        return Err(error);
+    }
+    Err(io::Error::other(format!(
+        "failed to move a file here from {}: {error}",
+        staging.display()
+    )))
+}
+
 fn create_and_remove(path: &Path) -> io::Result<File> {
+    let file = create(path)?;
+    remove(path)?;
+    Ok(file)
+}
+
+fn create(path: &Path) -> io::Result<File> {
     let mut options = File::options();
     let options = options.read(true).write(true).create(true).mode(0o600);
-    let file = options.open(path)?;
+    options.open(path)
+}
+
+fn remove(path: &Path) -> io::Result<()> {
     match fs::remove_file(path) {
         // A concurrent probe of the same directory may have removed the name.
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        _ => Ok(file),
+        _ => Ok(()),
     }
 }
 
@@ -215,17 +296,26 @@ fn create_and_remove(path: &Path) -> io::Result<File> {
 mod tests {
     use super::*;
 
-    const LAYOUT: Layout = Layout {
-        landmarks: &["staging"],
-        directories: &["staging", "blobs"],
-    };
+    const DIRECTORIES: &[&str] = &["staging", "blobs"];
+
+    fn layout() -> Layout {
+        Layout {
+            landmarks: &["staging"],
+            directories: DIRECTORIES,
+            staging: Some(StagingDirectory {
+                name: "staging",
+                owner_file: "node",
+                owner: "1".to_owned(),
+            }),
+        }
+    }
 
     fn volume() -> (tempfile::TempDir, Probes) {
         let dir = tempfile::tempdir().unwrap();
-        for name in LAYOUT.directories {
+        for name in DIRECTORIES {
             fs::create_dir(dir.path().join(name)).unwrap();
         }
-        let probes = Probes::new(dir.path(), LAYOUT);
+        let probes = Probes::new(dir.path(), layout());
         probes.run_round(|| ());
         (dir, probes)
     }
@@ -237,7 +327,7 @@ mod tests {
 
     #[test]
     fn each_main_directory_fails_after_repeated_errors_and_recovers() {
-        for name in LAYOUT.directories {
+        for name in DIRECTORIES {
             let (dir, probes) = volume();
             let path = dir.path().join(name);
             fs::remove_dir(&path).unwrap();
@@ -300,5 +390,40 @@ mod tests {
             assert!(!fail(errno), "{errno}");
         }
         assert!(fail(Errno::ROFS) && fail(Errno::NFILE));
+    }
+
+    #[test]
+    fn directory_that_refuses_a_rename_fails_and_no_file_remains() {
+        let (dir, probes) = volume();
+        let (staging, blobs) = (dir.path().join("staging"), dir.path().join("blobs"));
+        // No file can replace a directory.
+        fs::create_dir(blobs.join(PROBE_NAME)).unwrap();
+        let error = move_and_remove(&staging, &blobs).unwrap_err();
+        assert!(error.to_string().contains("failed to move"), "{error}");
+        assert_eq!(fs::read_dir(&staging).unwrap().count(), 0);
+        assert_eq!(failing_after(&probes, MIN_FAILURES), Some(blobs.clone()));
+
+        // A probe whose removal has failed leaves its file to the next one.
+        fs::remove_dir(blobs.join(PROBE_NAME)).unwrap();
+        fs::write(blobs.join(PROBE_NAME), "").unwrap();
+        fs::write(staging.join(PROBE_NAME), "").unwrap();
+        assert_eq!(failing_after(&probes, 1), None);
+        for path in [staging, blobs] {
+            assert_eq!(fs::read_dir(path).unwrap().count(), 0);
+        }
+    }
+
+    #[test]
+    fn missing_staging_directory_is_created_only_on_the_owners_volume() {
+        let (dir, probes) = volume();
+        let staging = dir.path().join("staging");
+        fs::remove_dir(&staging).unwrap();
+        fs::write(dir.path().join("node"), "2\n").unwrap();
+        let failing = failing_after(&probes, 2 * MIN_FAILURES);
+        assert_eq!(failing, Some(staging.clone()));
+
+        fs::write(dir.path().join("node"), "1\n").unwrap();
+        assert_eq!(failing_after(&probes, 1), None);
+        assert!(staging.is_dir());
     }
 }

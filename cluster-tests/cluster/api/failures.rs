@@ -160,6 +160,10 @@ async fn code_unknown_returns_request_id_and_logs_cause() {
     let staging = cluster.data_dir(0).join("blobs/staging");
     let api = Api::from_cluster(cluster);
     let moved = staging.with_extension("away");
+    // On its own volume, the node would create the directory again.
+    let owner_file = staging.with_file_name("node");
+    let owner = std::fs::read(&owner_file).unwrap();
+    std::fs::write(&owner_file, "another node").unwrap();
     std::fs::rename(&staging, &moved).unwrap();
     let refused = api.post("/v2/app/blobs/uploads/").await;
     let refused = refused.assert_error(500, "UNKNOWN");
@@ -176,5 +180,6 @@ async fn code_unknown_returns_request_id_and_logs_cause() {
     };
     eventually("the log has the cause", Duration::from_secs(10), logged).await;
     std::fs::rename(&moved, &staging).unwrap();
+    std::fs::write(&owner_file, owner).unwrap();
     api.post("/v2/app/blobs/uploads/").await.assert_status(202);
 }

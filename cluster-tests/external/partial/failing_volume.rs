@@ -1,5 +1,6 @@
 //! A blob volume that returns errors, behind the manual's HAProxy configuration.
 
+use std::process::Command;
 use std::time::Duration;
 
 use serde_json::Value;
@@ -16,6 +17,7 @@ use crate::harness::wait::eventually;
 use crate::proxies::balancers::{Balancer, TRUSTED};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+const MAX_DETECTION_TIME: Duration = Duration::from_secs(20);
 const MAX_PUSH_OUTAGE: Duration = Duration::from_secs(30);
 
 fn image(seed: u64) -> Image {
@@ -143,6 +145,43 @@ async fn failing_blob_volume_fails_no_pull_and_moves_pushes_until_it_recovers() 
         assert_eq!(blobs.join("quarantine").read_dir().unwrap().count(), 0);
         let log = std::fs::read_to_string(cluster.log_file(0)).unwrap();
         assert!(!log.contains("replicas are missing"), "{log}");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn volume_that_refuses_renames_moves_pushes_until_it_is_repaired() {
+    let (cluster, _balancer, client) = start().await;
+    let blobs = cluster.data_dir(0).join("blobs");
+    let run = |line: &str| {
+        let mut shell = Command::new("sh");
+        let status = shell.args(["-c", line]).current_dir(&blobs).status();
+        assert!(status.unwrap().success(), "{line}");
+    };
+    let cases = [
+        ("mount -t tmpfs x staging", "umount --lazy staging", 10),
+        ("chattr +a staging sha256", "chattr -a staging sha256", 20),
+    ];
+    for (fault, repair, seed) in cases {
+        run(fault);
+        eventually("r1 refuses pushes", MAX_DETECTION_TIME, || async {
+            (health(&cluster, "pushes").await == 503).then_some(())
+        })
+        .await;
+        volume_condition(&cluster).await;
+        pull_until_pushes_resume(&cluster, &client, seed).await;
+        assert!(blobs.join("staging").read_dir().unwrap().count() <= 1);
+
+        run(repair);
+        eventually("r1 offers pushes", TIMEOUT, || async {
+            (health(&cluster, "pushes").await == 200).then_some(())
+        })
+        .await;
+        cluster.wait_healthy(TIMEOUT).await;
+        let pushed = cluster
+            .client(0)
+            .push("app", "last", &image(seed + 2))
+            .await;
+        assert_eq!(pushed.unwrap(), 201);
     }
 }
 
