@@ -88,6 +88,7 @@ where
 {
     let socket = Socket::new(io);
     let is_blocked = socket.write_blocked();
+    let stopped_idle = socket.stopped_idle();
     let requests = Arc::new(RequestCounter::default());
     let mut builder = auto::Builder::new(StreamExecutor {
         tasks: connection.tasks.clone(),
@@ -155,6 +156,8 @@ where
             tokio::time::timeout(IDLE_CHECK_INTERVAL, serving).await.unwrap_or(Ok(()))
         }
         () = stop.cancelled() => {
+            let is_idle = requests.in_flight() == 0 && !is_blocked.load(Ordering::Relaxed);
+            stopped_idle.store(is_idle, Ordering::Relaxed);
             serving.as_mut().graceful_shutdown();
             serving.await
         }

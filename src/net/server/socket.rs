@@ -23,6 +23,9 @@ use crate::net::server::paced::{Paced, SendBuffer};
 const HEAD_TIMEOUT: Duration = Duration::from_secs(30);
 /// How long after its last write a closing connection waits for the client to close it too.
 const LINGER_TIMEOUT: Duration = Duration::from_secs(30);
+/// The same limit for an HTTP/1.1 connection between requests. Its client may never notice the
+/// shutdown, and sends no window updates, so the kernel still delivers the rest after the close.
+const IDLE_LINGER_TIMEOUT: Duration = Duration::from_secs(2);
 /// A connection that has written less has nothing left in its send buffer.
 const LINGER_FROM_BYTES: usize = 64 << 10;
 /// Bytes injected in place of a rejected request head. hyper finishes the earlier requests,
@@ -39,6 +42,7 @@ pub(super) struct Socket<S> {
     head_timer: Option<Pin<Box<Sleep>>>,
     rate: MinRate,
     write_blocked: Arc<AtomicBool>,
+    stopped_idle: Arc<AtomicBool>,
     written: usize,
     written_at: Instant,
     /// Set once the write side has been shut down.
@@ -57,6 +61,7 @@ impl<S> Socket<S> {
             head_timer: None,
             rate: MinRate::new(min_rate::RESPONSE),
             write_blocked: Arc::default(),
+            stopped_idle: Arc::default(),
             written: 0,
             written_at: Instant::now(),
             linger: None,
@@ -74,6 +79,11 @@ impl<S> Socket<S> {
     /// Returns a flag that is `true` while a write is waiting for the client to read.
     pub fn write_blocked(&self) -> Arc<AtomicBool> {
         self.write_blocked.clone()
+    }
+
+    /// Returns a flag to set if the connection has no request in flight when it is told to stop.
+    pub fn stopped_idle(&self) -> Arc<AtomicBool> {
+        self.stopped_idle.clone()
     }
 
     /// Ends rejected input: yields as much of `rest` as fits and then EOF, or fails a chunked body.
@@ -190,7 +200,13 @@ impl<S: AsyncRead + AsyncWrite + SendBuffer + Unpin> AsyncWrite for Socket<S> {
         if socket.written < LINGER_FROM_BYTES {
             return Poll::Ready(Ok(()));
         }
-        let deadline = socket.written_at + LINGER_TIMEOUT;
+        let is_idle = socket.stopped_idle.load(Ordering::Relaxed) && !socket.is_http_2();
+        let limit = if is_idle {
+            IDLE_LINGER_TIMEOUT
+        } else {
+            LINGER_TIMEOUT
+        };
+        let deadline = socket.written_at + limit;
         let timer = socket
             .linger
             .get_or_insert_with(|| Box::pin(tokio::time::sleep_until(deadline)));

@@ -58,6 +58,23 @@ async fn stop_waits_for_in_flight_request() {
 }
 
 #[tokio::test]
+async fn stop_does_not_wait_for_an_idle_client_to_close() {
+    const BODY_BYTES: usize = 200_000;
+    let router = responding_router(|| Body::from(vec![0xff_u8; BODY_BYTES]));
+    let (server, _) = start_server(router).await;
+    let stream = tokio::net::TcpStream::connect(server.address()).await;
+    let mut stream = stream.unwrap();
+    let request = b"GET / HTTP/1.1\r\nhost: a\r\n\r\n";
+    stream.write_all(request).await.unwrap();
+    while stream.read_u8().await.unwrap() != 0xff {}
+    let mut rest = vec![0; BODY_BYTES - 1];
+    stream.read_exact(&mut rest).await.unwrap();
+    let stopping = server.stop(Duration::from_secs(60));
+    let stopped = tokio::time::timeout(Duration::from_secs(20), stopping).await;
+    assert!(stopped.is_ok());
+}
+
+#[tokio::test]
 async fn stop_aborts_request_at_deadline() {
     let started = Arc::new(Notify::new());
     let handler = {
