@@ -248,14 +248,18 @@ impl Compactor {
             store.snapshot_index(),
             Instant::now() + timeout.min(MAX_STOP_SNAPSHOT_TIME),
         );
-        let written = async {
+        let failed_builds = store.failed_builds();
+        let ended = async {
             // This fails only if Raft has stopped. A snapshot in progress serves as well.
             let is_triggered = self.node.raft.trigger().snapshot().await.is_ok();
-            while is_triggered && store.snapshot_index() == previous {
+            while is_triggered
+                && store.snapshot_index() == previous
+                && store.failed_builds() == failed_builds
+            {
                 tokio::time::sleep(POLL_INTERVAL / 20).await;
             }
         };
-        if tokio::time::timeout_at(deadline, written).await.is_err() {
+        if tokio::time::timeout_at(deadline, ended).await.is_err() {
             tracing::info!("the snapshot was not finished in time; the next start replays the log");
         }
     }

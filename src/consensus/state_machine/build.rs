@@ -47,6 +47,9 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
             None if self.is_inline => store.build_snapshot(),
             None => blocking(move || may_block(|| store.build_snapshot())).await,
         };
+        if built.is_err() {
+            self.store.record_failed_build();
+        }
         match built {
             Ok((applied, file)) => return to_raft_snapshot(&applied, file),
             Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
@@ -60,5 +63,24 @@ impl RaftSnapshotBuilder<TypeConfig> for SnapshotBuilder {
         // openraft treats an error as fatal, but ignores a snapshot of no entries.
         let path = self.store.snapshots().to_owned();
         to_raft_snapshot(&pb::Applied::default(), SnapshotFile { path })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::db::kv::store::Kv;
+
+    #[tokio::test]
+    async fn full_disk_is_hidden_from_raft_but_counts_as_a_failed_build() {
+        let (dir, kv) = (tempfile::tempdir().unwrap(), Kv::memory());
+        let mut builder = SnapshotBuilder {
+            store: Arc::new(StateStore::open(&kv, dir.path()).unwrap()),
+            freeze_error: Some(io::ErrorKind::StorageFull.into()),
+            is_inline: true,
+        };
+        assert_eq!(builder.store.failed_builds(), 0);
+        assert!(builder.build_snapshot().await.is_ok());
+        assert_eq!(builder.store.failed_builds(), 1);
     }
 }

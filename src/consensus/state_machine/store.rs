@@ -38,6 +38,7 @@ pub struct StateStore {
     current: Mutex<Option<(pb::Applied, SnapshotFile)>>,
     /// The number of reasons to cancel builds: a waiting installation, or the seal.
     cancellations: AtomicUsize,
+    failed_builds: AtomicUsize,
     size: SizeEstimate,
 }
 
@@ -94,6 +95,7 @@ impl StateStore {
             layered: Mutex::new(layered),
             current: Mutex::new(current),
             cancellations: AtomicUsize::new(0),
+            failed_builds: AtomicUsize::new(0),
         })
     }
 
@@ -212,6 +214,15 @@ impl StateStore {
     /// snapshot cannot be canceled.
     pub fn build_snapshot(&self) -> io::Result<(pb::Applied, SnapshotFile)> {
         self.merge_frozen(&mut self.lock())
+    }
+
+    /// Returns how many of the builds that Raft has started ended without a snapshot.
+    pub fn failed_builds(&self) -> usize {
+        self.failed_builds.load(Ordering::Relaxed)
+    }
+
+    pub(super) fn record_failed_build(&self) {
+        self.failed_builds.fetch_add(1, Ordering::Relaxed);
     }
 
     fn merge_frozen(&self, layered: &mut LayeredTree) -> io::Result<(pb::Applied, SnapshotFile)> {
