@@ -24,10 +24,8 @@ impl Draft {
             Err(error) => return vec![problem(error)],
         };
         let content = content.as_str();
-        let line = |offset: usize| {
-            let before = content.get(..offset).unwrap_or(content);
-            before.matches('\n').count() + 1
-        };
+        let line_ends: Vec<usize> = content.match_indices('\n').map(|(end, _)| end).collect();
+        let line = |offset: usize| line_ends.partition_point(|end| *end < offset) + 1;
         let table = match DeTable::parse(content) {
             Ok(table) => table.into_inner(),
             Err(error) => {

@@ -38,6 +38,17 @@ fn reports_every_error_with_line_and_suggestion() {
 }
 
 #[test]
+fn locates_many_unknown_keys_in_a_long_file_quickly() {
+    let keys: Vec<String> = (0..5000).map(|n| format!("k{n} = 1")).collect();
+    let content = format!("[node]\n{}{}", "\n".repeat(200_000), keys.join("\n"));
+    let started_at = std::time::Instant::now();
+    let (_, problems) = parse_file(&content);
+    assert!(started_at.elapsed().as_secs() < 30);
+    assert_eq!(problems.len(), 5000);
+    assert!(problems[4999].contains("node.toml:205001"));
+}
+
+#[test]
 fn reports_invalid_toml_with_line() {
     let (_, problems) = parse_file("[node]\nregion = \n");
     assert_eq!(problems.len(), 1);
