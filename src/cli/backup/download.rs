@@ -81,30 +81,43 @@ pub async fn snapshot(client: &Client, writer: &Writer<'_>) -> Result<Draft, Fai
 }
 
 /// Copies a blob into the backup. Returns false if servers respond, but none provides the blob.
-/// Adds it to `lost` if no region has it.
+/// Adds it to `lost` if no region has it. Fails if no server is willing to look for it.
 pub async fn blob(
     client: &Client,
     writer: &Writer<'_>,
     digest: &Digest,
     lost: &RefCell<BTreeSet<String>>,
 ) -> Result<bool, Failure> {
-    let mut has_response = false;
+    let (mut has_response, mut refusal) = (false, None);
     for server in client.responsive_first() {
         let request = DownloadBlob {
             digest: digest.to_string(),
         };
         let response = client.download(server, request, BLOB_TIMEOUT).await;
-        if response
-            .as_ref()
-            .is_err_and(|failure| failure.api_code() == Some(BLOB_IS_LOST))
-        {
-            lost.borrow_mut().insert(digest.to_string());
-            return Ok(false);
-        }
-        has_response |= !matches!(response, Ok(None));
-        let Ok(Some(response)) = response else {
-            continue;
+        let response = match response {
+            Ok(Some(response)) => response,
+            Ok(None) => continue,
+            Err(failure) if failure.api_code() == Some(BLOB_IS_LOST) => {
+                lost.borrow_mut().insert(digest.to_string());
+                return Ok(false);
+            }
+            // The server is a witness, or the account has lost its permission. Neither says
+            // anything about the blob, so neither justifies an incomplete generation.
+            Err(failure)
+                if matches!(
+                    failure.api_code(),
+                    Some("REFUSED" | "DENIED" | "UNAUTHORIZED")
+                ) =>
+            {
+                refusal = Some(failure);
+                continue;
+            }
+            Err(_) => {
+                has_response = true;
+                continue;
+            }
         };
+        has_response = true;
         let size = response.content_length().unwrap_or_default();
         match writer.write_blob(digest, size, body_stream(response)).await {
             Ok(true) => return Ok(true),
@@ -121,9 +134,7 @@ pub async fn blob(
     if has_response {
         Ok(false)
     } else {
-        Err(Failure::no_server(
-            "all servers stopped responding",
-            RETRY_HINT,
-        ))
+        Err(refusal
+            .unwrap_or_else(|| Failure::no_server("all servers stopped responding", RETRY_HINT)))
     }
 }
