@@ -20,6 +20,7 @@ use crate::blobs::object_storage::backend::Address;
 use crate::blobs::object_storage::connect::{Connected, connect, invalid};
 use crate::blobs::object_storage::store_error::classify;
 use crate::util::proxy;
+use crate::util::system_entries::{self, is_system_entry};
 use crate::util::tasks::blocking;
 
 /// The deadline of one request to a bucket, including its retries.
@@ -143,6 +144,7 @@ impl FileTree {
         let names = entries.filter(|child| *child != path);
         Ok(names
             .filter_map(|child| child.filename().map(str::to_owned))
+            .filter(|name| !is_system_entry(name))
             .collect())
     }
 
@@ -155,7 +157,9 @@ impl FileTree {
         let (mut listing, mut files) = (objects.list(Some(&path)), Vec::new());
         let prefix = format!("{path}/");
         while let Some(object) = request(listing.try_next()).await? {
-            if let Some(name) = object.location.as_ref().strip_prefix(&prefix) {
+            if let Some(name) = object.location.as_ref().strip_prefix(&prefix)
+                && !name.split('/').any(is_system_entry)
+            {
                 files.push((name.to_owned(), FileInfo::of_object(&object)));
             }
         }
@@ -310,7 +314,9 @@ pub(crate) fn local_children(dir: &Path) -> io::Result<Vec<String>> {
     if if_exists(fs::metadata(dir))?.is_none_or(|metadata| !metadata.is_dir()) {
         return Ok(Vec::new());
     }
-    let entries = if_exists(fs::read_dir(dir))?.into_iter().flatten();
+    let entries = if_exists(system_entries::read_dir(dir))?
+        .into_iter()
+        .flatten();
     entries
         .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
         .collect()
@@ -345,7 +351,12 @@ mod tests {
     #[tokio::test]
     async fn directory_and_bucket_give_the_same_results() {
         let (dir, objects) = (tempfile::tempdir().unwrap(), Arc::new(InMemory::new()));
-        for (key, content) in [("a/b/file", "12345"), ("a/empty", "")] {
+        for (key, content) in [
+            ("a/b/file", "12345"),
+            ("a/empty", ""),
+            ("a/.snapshot/daily/empty", ""),
+            ("a/b/.DS_Store", ""),
+        ] {
             let (local, object) = (dir.path().join(key), format!("root/{key}").into());
             fs::create_dir_all(local.parent().unwrap()).unwrap();
             fs::write(local, content).unwrap();

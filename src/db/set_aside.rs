@@ -8,7 +8,7 @@ use std::path::{Path, PathBuf};
 use std::{fs, io};
 
 use crate::util::clock::wall_ms;
-use crate::util::durability;
+use crate::util::{durability, system_entries};
 
 const DIRECTORY: &str = "damaged";
 const MAX_BYTES: u64 = 256 << 20;
@@ -67,7 +67,7 @@ fn make_space(dir: &Path, len: u64) -> io::Result<()> {
     fs::create_dir_all(dir)?;
     let limit = MAX_BYTES.min(durability::volume_space(dir)?.0 / VOLUME_DIVISOR);
     let mut available = limit.checked_sub(len).ok_or(io::ErrorKind::FileTooLarge)?;
-    let paths = fs::read_dir(dir)?.map(|entry| Ok(entry?.path()));
+    let paths = system_entries::read_dir(dir)?.map(|entry| Ok(entry?.path()));
     let mut paths: Vec<PathBuf> = paths.collect::<io::Result<_>>()?;
     paths.sort();
     for path in paths.iter().rev() {

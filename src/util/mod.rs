@@ -27,6 +27,7 @@ pub(crate) mod remote_text;
 pub(crate) mod request_failure;
 pub mod request_id;
 pub(crate) mod shared;
+pub(crate) mod system_entries;
 pub mod tasks;
 pub mod telemetry;
 pub(crate) mod terminal;

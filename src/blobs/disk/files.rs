@@ -16,6 +16,7 @@ use crate::model::topology::NodeId;
 use crate::util::atomic_file::{self, OnSyncFailure};
 use crate::util::durability;
 use crate::util::durability::sync_parent;
+use crate::util::system_entries;
 
 /// The number of shards: one for each digest algorithm and value of the digest's first byte.
 pub const SHARD_COUNT: usize = 2 * 256;
@@ -296,7 +297,7 @@ pub fn count(root: &Path) -> io::Result<(u64, u64)> {
 
 /// Returns the space that the files below `dir` occupy. A file that disappears meanwhile counts as empty.
 pub(crate) fn directory_bytes(dir: &Path) -> io::Result<u64> {
-    let entries = match fs::read_dir(dir) {
+    let entries = match system_entries::read_dir(dir) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(0),
         entries => entries?,
     };

@@ -17,8 +17,10 @@ use crate::blobs::incoming::upload::{Hashers, Upload};
 use crate::model::oci::Algorithm;
 use crate::util::durability;
 use crate::util::durability::WriteKind;
+use crate::util::system_entries;
 use crate::util::tasks::blocking;
 use crate::util::volume::Volume;
+use crate::util::volume_probe::PROBE_NAME;
 
 /// Creates and reopens uploads in the staging directory.
 #[derive(Clone)]
@@ -164,9 +166,11 @@ impl Staging {
     /// Removes every staging file whose name `is_kept` rejects. Must be called before any upload
     /// starts.
     pub fn sweep(&self, is_kept: impl Fn(&str) -> bool) -> io::Result<()> {
-        for entry in fs::read_dir(&self.dir)? {
+        for entry in system_entries::read_dir(&self.dir)? {
             let entry = entry?;
-            if !entry.file_name().to_str().is_some_and(&is_kept) {
+            let name = entry.file_name();
+            // The probe removes its own file, and reports a directory that refuses that.
+            if name != PROBE_NAME && !name.to_str().is_some_and(&is_kept) {
                 fs::remove_file(entry.path())?;
             }
         }

@@ -9,6 +9,7 @@ use secrecy::SecretString;
 use crate::auth::{PASSWORD_FILE, initial_password};
 use crate::cli::dev::arguments::MAX_REGIONS;
 use crate::client::Failure;
+use crate::util::system_entries;
 
 const ARBITER_DIRECTORY: &str = "arbiter";
 
@@ -46,7 +47,10 @@ pub fn claim(path: &Path) -> Result<PathBuf, Failure> {
     std::fs::create_dir_all(path).map_err(failed)?;
     let dir = path.canonicalize().map_err(failed)?;
     let is_dev_dir = dir.join("dev.json").exists() || dir.join("dev.lock").exists();
-    let is_empty = std::fs::read_dir(&dir).map_err(failed)?.next().is_none();
+    let is_empty = system_entries::read_dir(&dir)
+        .map_err(failed)?
+        .next()
+        .is_none();
     if is_dev_dir || is_empty {
         return Ok(dir);
     }

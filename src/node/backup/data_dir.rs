@@ -18,6 +18,7 @@ use crate::node::backup::error::Error;
 use crate::state::View;
 use crate::util::disk_io::may_block;
 use crate::util::durability;
+use crate::util::system_entries;
 use crate::util::tuning::Tuning;
 
 /// The sled cache size for offline operations.
@@ -66,7 +67,7 @@ impl UnfinishedOutput<'_> {
 
 impl Drop for UnfinishedOutput<'_> {
     fn drop(&mut self) {
-        let entries = self.0.and_then(|out| std::fs::read_dir(out).ok());
+        let entries = self.0.and_then(|out| system_entries::read_dir(out).ok());
         for path in entries.into_iter().flatten().flatten().map(|it| it.path()) {
             // The command reports its own error, and a repeated one names a directory that is not empty.
             let _ = std::fs::remove_file(&path).or_else(|_| delete_dir(&path));
@@ -77,7 +78,7 @@ impl Drop for UnfinishedOutput<'_> {
 /// Creates the output directory `out` if it is missing. Fails if it is not empty.
 pub(super) fn ensure_empty_dir(out: &Path) -> Result<(), Error> {
     std::fs::create_dir_all(out).map_err(Error::io("create", out))?;
-    let mut entries = std::fs::read_dir(out).map_err(Error::io("read", out))?;
+    let mut entries = system_entries::read_dir(out).map_err(Error::io("read", out))?;
     match entries.next() {
         None => Ok(()),
         Some(_) => Err(Error::NotEmpty {
@@ -214,5 +215,15 @@ mod tests {
     async fn panic_in_a_store_is_an_error() {
         let result = uninterrupted::<()>(Path::new("meta"), || panic!("damaged")).await;
         assert!(result.is_err_and(|error| error.to_string().contains("meta")));
+    }
+
+    #[test]
+    fn system_entries_neither_prevent_an_output_nor_are_deleted_with_it() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::create_dir(dir.path().join(".snapshot")).unwrap();
+        let output = UnfinishedOutput::create(dir.path()).unwrap();
+        std::fs::write(dir.path().join("plan"), "").unwrap();
+        drop(output);
+        assert!(dir.path().join(".snapshot").exists() && !dir.path().join("plan").exists());
     }
 }

@@ -27,14 +27,7 @@ pub(super) const SNAPSHOT_PREFIX: &str = "metadata-";
 
 /// Returns whether a top-level name belongs to a backup of any release.
 pub(super) fn is_backup_file(name: &str) -> bool {
-    [
-        MANIFEST_FILE,
-        "backup.new",
-        BLOB_LIST_FILE,
-        BLOBS_DIR,
-        "lost+found",
-    ]
-    .contains(&name)
+    [MANIFEST_FILE, "backup.new", BLOB_LIST_FILE, BLOBS_DIR].contains(&name)
         || name.starts_with(SNAPSHOT_PREFIX)
         || name.ends_with("part")
 }

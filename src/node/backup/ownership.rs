@@ -12,6 +12,7 @@ use std::path::Path;
 use rustix::fs::{AtFlags, Dir, FileType, Mode, OFlags, openat, statat, syncfs};
 
 use crate::node::backup::manifest::BLOBS_DIR;
+use crate::util::system_entries::is_system_entry;
 
 /// Does nothing unless this process runs as root and `data_dir` belongs to another user.
 pub(crate) fn give_to_owner(data_dir: &Path) -> io::Result<()> {
@@ -36,7 +37,7 @@ fn give_entries(dir: BorrowedFd<'_>, (uid, gid): (u32, u32)) -> io::Result<()> {
     for entry in Dir::read_from(dir)? {
         let entry = entry?;
         let name = entry.file_name();
-        if [c".", c"..", c"lost+found"].contains(&name) {
+        if [c".", c".."].contains(&name) || name.to_str().is_ok_and(is_system_entry) {
             continue;
         }
         let stat = statat(dir, name, AtFlags::SYMLINK_NOFOLLOW)?;

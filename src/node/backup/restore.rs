@@ -39,6 +39,7 @@ use crate::state::keyring::Keyring;
 use crate::state::machine::secrets::LOST_CA;
 use crate::state::query::Precautions;
 use crate::util::clock::wall_ms;
+use crate::util::system_entries;
 use crate::util::telemetry::Metrics;
 
 const MAX_CONCURRENT_BLOBS: usize = 4;
@@ -254,13 +255,13 @@ pub(crate) fn use_blob_dir(data_dir: &Path, blob_dir: &Path) -> Result<(), Error
 }
 
 fn ensure_empty(data_dir: &Path) -> Result<(), Error> {
-    let entries = std::fs::read_dir(data_dir).map_err(Error::io("read", data_dir))?;
+    let entries = system_entries::read_dir(data_dir).map_err(Error::io("read", data_dir))?;
     for entry in entries {
         let entry = entry.map_err(Error::io("read", data_dir))?;
-        // The blobs can have their own volume, and every ext4 volume has a lost+found directory.
+        // The blobs can have their own volume.
         if entry.file_name() == BLOBS_DIR && entry.path().is_dir() {
             ensure_empty(&entry.path())?;
-        } else if entry.file_name() != LOCK_FILE && entry.file_name() != "lost+found" {
+        } else if entry.file_name() != LOCK_FILE {
             return Err(Error::NotEmpty {
                 path: data_dir.to_owned(),
             });
@@ -332,6 +333,7 @@ mod tests {
     fn an_empty_blob_volume_does_not_prevent_a_restore() {
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir_all(dir.path().join("blobs/lost+found")).unwrap();
+        std::fs::create_dir(dir.path().join(".snapshot")).unwrap();
         ensure_empty(dir.path()).unwrap();
         std::fs::write(dir.path().join("blobs/node"), "1").unwrap();
         let refused = ensure_empty(dir.path());
