@@ -39,6 +39,7 @@ use crate::blobs::object_storage::store_error::{StoreError, classify};
 use crate::blobs::prefix_owner::fence::{Fence, Permit};
 use crate::model::oci::Digest;
 use crate::util::clock::Clock;
+use crate::util::system_entries;
 use crate::util::tasks::{Tasks, blocking};
 use crate::util::tuning::Tuning;
 
@@ -107,7 +108,7 @@ impl Bucket {
     ) -> io::Result<Bucket> {
         crate::blobs::disk::files::create_dir(&multipart_dir)?;
         let stale_uploads =
-            fs::read_dir(&multipart_dir)?.map(|entry| entry.map(|entry| entry.path()));
+            system_entries::read_dir(&multipart_dir)?.map(|entry| entry.map(|entry| entry.path()));
         Ok(Bucket {
             stale_uploads: stale_uploads.collect::<io::Result<_>>()?,
             fence: Fence::new(
