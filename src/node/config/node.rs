@@ -11,6 +11,7 @@ use crate::model::access::networks::Networks;
 use crate::model::topology::{DeltaMode, RegionName, Role};
 use crate::net::certs::chain::ClientNames;
 use crate::net::certs::{CertFiles, PeerFiles};
+use crate::util::system_entries;
 
 /// A node's configuration, with defaults applied.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -212,5 +213,6 @@ pub fn startup_problems(config: &Config) -> Vec<String> {
 
 /// Returns whether `data_dir` contains a node's metadata.
 pub fn holds_state(data_dir: &Path) -> bool {
-    std::fs::read_dir(data_dir.join("meta")).is_ok_and(|mut entries| entries.next().is_some())
+    system_entries::read_dir(&data_dir.join("meta"))
+        .is_ok_and(|mut entries| entries.next().is_some())
 }
