@@ -14,6 +14,7 @@ use crate::transfer::docker_archive::SavedImage;
 use crate::transfer::error::TransferError;
 use crate::transfer::files::{Bytestream, Files, join};
 use crate::transfer::reference::{ImagePath, split_host};
+use crate::util::system_entries::is_system_entry;
 
 pub(super) const INDEX_FILE: &str = "index.json";
 /// The image list of Docker's own archive format.
@@ -107,7 +108,7 @@ pub(super) fn find_layouts(root: &Path) -> io::Result<Vec<String>> {
             let entry = entry?;
             let name = entry.file_name().to_string_lossy().into_owned();
             let is_skipped = name.starts_with(['.', '_'])
-                || name == "lost+found"
+                || is_system_entry(&name)
                 || entry.path().ends_with("blobs/sha256");
             if depth < MAX_DEPTH && !is_skipped && entry.path().is_dir() {
                 pending.push((join(&dir, &name), depth + 1));
