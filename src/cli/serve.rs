@@ -142,27 +142,15 @@ pub fn run(args: Args) -> Result<(), Failure> {
     })
 }
 
-/// Returns the ID of the user of the systemd service, given the contents of `/etc/passwd`.
-fn service_user(accounts: &str) -> Option<u32> {
-    let mut lines = accounts.lines();
-    let fields = lines.find_map(|line| line.strip_prefix("roadstead:"))?;
-    fields.split(':').nth(1)?.parse().ok()
-}
-
 /// Refuses to run as root on the data of another user, who could not read the new files.
 fn refuse_foreign_directory(data_dir: &Path) -> Result<(), Failure> {
     let owner = |path: &Path| std::fs::metadata(path).ok().map(|it| it.uid());
-    // A container that always runs as root may have a volume that belongs to any user.
-    let is_meant_for = |uid: &u32| {
-        let accounts = std::fs::read_to_string("/etc/passwd").unwrap_or_default();
-        std::env::var_os("SUDO_UID").is_some() || service_user(&accounts) == Some(*uid)
-    };
     // A node that waits to join or to rejoin has no metadata yet, but has created its lock file.
     let user = ["meta", "lock"]
         .iter()
         .find_map(|it| owner(&data_dir.join(it)));
     let (Some(uid @ 1..), true) = (
-        user.or_else(|| owner(data_dir).filter(is_meant_for)),
+        user.or_else(|| owner(data_dir)),
         rustix::process::geteuid().is_root(),
     ) else {
         return Ok(());
@@ -182,7 +170,7 @@ fn refuse_foreign_directory(data_dir: &Path) -> Result<(), Failure> {
             data_dir.display()
         ),
         format!(
-            "put the options in the configuration file and start the service, or run the command with `sudo -u '#{uid}'`"
+            "put the options in the configuration file and start the service, or run the command with `sudo -u '#{uid}'`; if the node is meant to run as root, give the directory to root with `chown -R`"
         ),
     ))
 }
@@ -315,14 +303,6 @@ mod tests {
             no_auth: true,
             ..Args::default()
         }
-    }
-
-    #[test]
-    fn finds_the_user_of_the_service() {
-        let accounts =
-            "root:x:0:0::/root:/bin/sh\nroadstead-ci:x:7:7::/:\nroadstead:x:998:997::/:\n";
-        assert_eq!(service_user(accounts), Some(998));
-        assert_eq!(service_user("root:x:0:0::/root:/bin/sh\n"), None);
     }
 
     #[test]

@@ -115,4 +115,10 @@ async fn root_does_not_take_over_the_directory_of_the_service() {
     cluster.run(0);
     assert_eq!(cluster.wait_for_exit(0, TIMEOUT).await.code(), Some(2));
     assert!(!cluster.data_dir(0).join("meta").exists());
+
+    // The directory of a node that has never run has no lock file either.
+    std::fs::remove_file(cluster.data_dir(0).join("lock")).unwrap();
+    cluster.run(0);
+    assert_eq!(cluster.wait_for_exit(0, TIMEOUT).await.code(), Some(2));
+    assert!(!cluster.data_dir(0).join("lock").exists());
 }
