@@ -4,7 +4,7 @@ use serde_json::json;
 
 use crate::harness::client::Image;
 use crate::harness::cluster::Cluster;
-use crate::harness::commands::run_line;
+use crate::harness::commands::{output_text, run_async, run_line};
 use crate::harness::mock_upstream::MockUpstream;
 use crate::harness::replicas::blob_file;
 use crate::harness::wait::eventually;
@@ -155,4 +155,22 @@ async fn an_import_brings_back_the_lost_blobs_of_images_that_match() {
     }
     cluster.wait_healthy(TIMEOUT).await;
     assert_prints(&cluster, &import, true, "3 up to date, 0 copied");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_backup_from_a_witness_adds_no_generation() {
+    let mut cluster = Cluster::start(2).await;
+    let image = Image::small("app");
+    let pushed = cluster.client(0).push("app", "v1", &image).await;
+    assert_eq!(pushed.unwrap(), 201);
+    let witness = cluster.add_region("witness", "witness").await;
+    cluster.wait_members(&[0, 1, witness], TIMEOUT).await;
+    cluster.wait_healthy(TIMEOUT).await;
+    let (backup, data_dir) = (cluster.dir().join("backup"), cluster.data_dir(witness));
+    let (location, data_dir) = (backup.to_str().unwrap(), data_dir.to_str().unwrap());
+    let output = run_async(&["backup", "create", location, "--data-dir", data_dir]).await;
+    let text = output_text(&output);
+    assert!(!output.status.success(), "{text}");
+    assert!(text.contains("a witness does not store"), "{text}");
+    assert!(!backup.join("backup.json").exists());
 }
