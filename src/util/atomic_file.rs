@@ -3,7 +3,7 @@
 
 use std::fs::{self, File, Permissions};
 use std::io::{self, Write};
-use std::os::unix::fs::{OpenOptionsExt, PermissionsExt};
+use std::os::unix::fs::{MetadataExt, OpenOptionsExt, PermissionsExt, fchown};
 use std::path::Path;
 
 use crate::util::durability::{abort_on_sync_failure, sync_parent};
@@ -31,6 +31,26 @@ pub(crate) fn replace(
     mode: Option<u32>,
     on_failure: OnSyncFailure,
 ) -> io::Result<()> {
+    replace_as(path, temporary, content, mode, None, on_failure)
+}
+
+/// Replaces a private file in a user's home directory. The file keeps its owner, so that a command
+/// under `sudo` does not lock the user out.
+pub(crate) fn replace_user_file(path: &Path, temporary: &Path, content: &[u8]) -> io::Result<()> {
+    let owner = fs::metadata(path).ok().map(|old| (old.uid(), old.gid()));
+    let (mode, on_failure) = (Some(PRIVATE_MODE), OnSyncFailure::FailForContent);
+    replace_as(path, temporary, content, mode, owner, on_failure)
+}
+
+/// Like [`replace`]. `owner` is the user ID and the group ID of the new file.
+fn replace_as(
+    path: &Path,
+    temporary: &Path,
+    content: &[u8],
+    mode: Option<u32>,
+    owner: Option<(u32, u32)>,
+    on_failure: OnSyncFailure,
+) -> io::Result<()> {
     let check_sync = |synced: io::Result<()>| match (&synced, on_failure) {
         (Err(error), OnSyncFailure::Abort(what)) => abort_on_sync_failure(what, error),
         _ => synced,
@@ -44,6 +64,11 @@ pub(crate) fn replace(
         if let Some(mode) = mode.filter(|mode| *mode != PRIVATE_MODE) {
             // The umask may have removed permissions that other users need.
             file.set_permissions(Permissions::from_mode(mode))?;
+        }
+        if let Some((user, group)) = owner
+            && file.metadata()?.uid() != user
+        {
+            fchown(&file, Some(user), Some(group))?;
         }
         file.write_all(content)?;
         check_sync(file.sync_all())?;
@@ -75,6 +100,21 @@ mod tests {
             assert_eq!(fs::read_to_string(&path).unwrap(), "new");
             assert_eq!(fs::read_to_string(&other).unwrap(), "other");
         }
+    }
+
+    #[test]
+    fn a_user_file_becomes_private_and_keeps_its_owner() {
+        let dir = tempfile::tempdir().unwrap();
+        let [path, temporary] = ["file", "new"].map(|name| dir.path().join(name));
+        fs::write(&path, "old").unwrap();
+        // Only root can give the file to another user.
+        let _ = std::os::unix::fs::chown(&path, Some(65534), Some(65534));
+        let old = fs::metadata(&path).unwrap();
+        replace_user_file(&path, &temporary, b"new").unwrap();
+        let new = fs::metadata(&path).unwrap();
+        assert_eq!((new.uid(), new.gid()), (old.uid(), old.gid()));
+        assert_eq!(new.mode() & 0o777, PRIVATE_MODE);
+        assert_eq!(fs::read_to_string(&path).unwrap(), "new");
     }
 
     #[test]

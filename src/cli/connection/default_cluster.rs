@@ -10,8 +10,7 @@ use std::time::{Duration, SystemTime};
 use serde::{Deserialize, Serialize};
 
 use crate::client::Failure;
-use crate::util::atomic_file::{self, OnSyncFailure, PRIVATE_MODE};
-use crate::util::input_file;
+use crate::util::{atomic_file, input_file};
 
 #[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct DefaultCluster {
@@ -72,11 +71,7 @@ impl DefaultCluster {
         let write = || {
             std::fs::create_dir_all(path.with_file_name(""))?;
             let temp_path = path.with_extension(std::process::id().to_string());
-            let (text, on_failure) = (
-                serde_json::to_vec_pretty(self)?,
-                OnSyncFailure::FailForContent,
-            );
-            atomic_file::replace(&path, &temp_path, &text, Some(PRIVATE_MODE), on_failure)
+            atomic_file::replace_user_file(&path, &temp_path, &serde_json::to_vec_pretty(self)?)
         };
         write().map_err(|error| Failure::file("write", &path, &error))
     }
