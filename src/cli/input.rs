@@ -5,8 +5,8 @@ use std::path::Path;
 use std::sync::{LazyLock, Mutex};
 
 use crate::client::Failure;
-use crate::util::input_file;
 use crate::util::locks::Locked;
+use crate::util::{input_file, tls_trust};
 
 /// The decoded stdin. All reads share it, because only the start of the stream has a byte-order mark.
 static STDIN: LazyLock<Mutex<Box<dyn BufRead + Send>>> = LazyLock::new(|| {
@@ -39,6 +39,21 @@ pub fn read_file(path: &Path) -> Result<String, Failure> {
 /// Reads the file that an optional argument names.
 pub fn read_optional_file(path: Option<&Path>) -> Result<Option<String>, Failure> {
     path.map(read_file).transpose()
+}
+
+/// Reads the CA certificates that an optional argument names. An empty file removes a stored CA.
+pub fn read_optional_ca(path: Option<&Path>) -> Result<Option<String>, Failure> {
+    let Some(path) = path else {
+        return Ok(None);
+    };
+    let pem = read_file(path)?;
+    tls_trust::parse_bundle(&pem).map_err(|error| {
+        Failure::refused(
+            format!("cannot use {}: {error:#}", path.display()),
+            "pass a file with a `BEGIN CERTIFICATE` block; convert a PKCS #7 file with `openssl pkcs7 -print_certs`",
+        )
+    })?;
+    Ok(Some(pem))
 }
 
 /// Reads the next line of stdin, including its line ending. `description` names it in errors.

@@ -76,7 +76,7 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                 prefix: settings.prefix,
                 registry: settings.registry,
                 authorization: optional_secret(settings.authorization_stdin, description)?,
-                ca: input::read_optional_file(settings.scanner_cacert.as_deref())?,
+                ca: input::read_optional_ca(settings.scanner_cacert.as_deref())?,
             };
             let name = path_segment(&name)?;
             let old = client.find(GetScanner { name: name.clone() }).await?;

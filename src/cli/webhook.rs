@@ -124,7 +124,7 @@ impl Settings {
             registry: self.registry,
             secret: optional_secret(self.secret_stdin, "the signing secret")?,
             authorization: optional_secret(self.authorization_stdin, authorization)?,
-            ca: input::read_optional_file(self.receiver_cacert.as_deref())?,
+            ca: input::read_optional_ca(self.receiver_cacert.as_deref())?,
         })
     }
 }

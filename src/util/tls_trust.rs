@@ -17,6 +17,8 @@ use rustls::{
 };
 use x509_parser::parse_x509_certificate;
 
+const NO_CERTIFICATE: &str = "found no CA certificate in PEM format";
+
 /// What happens to the system's root certificates when a CA is configured.
 #[derive(Clone, Copy)]
 pub enum SystemRoots {
@@ -25,13 +27,23 @@ pub enum SystemRoots {
     Kept,
 }
 
+/// Returns the certificates in the bundle `pem`. Fails if it has other content but no certificate,
+/// as a private key or a PKCS #7 file does.
+pub fn parse_bundle(pem: &str) -> anyhow::Result<Vec<CertificateDer<'static>>> {
+    let certificates: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(pem.as_bytes())
+        .collect::<Result<_, _>>()
+        .context("invalid CA certificate")?;
+    anyhow::ensure!(
+        !certificates.is_empty() || pem.trim().is_empty(),
+        NO_CERTIFICATE
+    );
+    Ok(certificates)
+}
+
 /// Returns the TLS settings of a client that trusts the certificates in the bundle `pem`.
 pub fn client_config(pem: &str, roots: SystemRoots) -> anyhow::Result<ClientConfig> {
     let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
-    let configured = CertificateDer::pem_slice_iter(pem.as_bytes());
-    let configured: Vec<CertificateDer> = configured
-        .collect::<Result<_, _>>()
-        .context("invalid CA certificate")?;
+    let configured = parse_bundle(pem)?;
     let chains: Arc<dyn ServerCertVerifier> = match roots {
         SystemRoots::Kept => Arc::new(rustls_platform_verifier::Verifier::new_with_extra_roots(
             configured.clone(),
@@ -46,9 +58,7 @@ pub fn client_config(pem: &str, roots: SystemRoots) -> anyhow::Result<ClientConf
             }
             let verifier =
                 WebPkiServerVerifier::builder_with_provider(store.into(), provider.clone());
-            verifier
-                .build()
-                .context("found no CA certificate in PEM format")?
+            verifier.build().context(NO_CERTIFICATE)?
         }
     };
     Ok(ClientConfig::builder_with_provider(provider)
@@ -162,6 +172,18 @@ mod tests {
             TlsAcceptor::from(Arc::new(server.unwrap())).accept(far),
         );
         connected.map_or_else(|error| error.to_string(), |_| "connected".to_owned())
+    }
+
+    #[test]
+    fn a_bundle_without_a_certificate_is_refused() {
+        let (certificate, key) = self_signed("registry.example", (2020, 2200));
+        let pkcs7 = certificate.pem().replace("CERTIFICATE", "PKCS7");
+        for roots in [SystemRoots::Replaced, SystemRoots::Kept] {
+            for pem in [key.serialize_pem(), pkcs7.clone(), "text".to_owned()] {
+                let error = client_config(&pem, roots).unwrap_err();
+                assert_eq!(error.to_string(), NO_CERTIFICATE);
+            }
+        }
     }
 
     #[tokio::test]

@@ -222,7 +222,7 @@ impl ProviderArgs {
             groups,
             claims,
             stay_seconds: self.stay.map(|stay| stay.as_secs()),
-            ca: input::read_optional_file(self.provider_cacert.as_deref())?,
+            ca: input::read_optional_ca(self.provider_cacert.as_deref())?,
             groups_url: self.groups_url,
             ldap: self.directory.into_request()?,
         })

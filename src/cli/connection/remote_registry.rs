@@ -67,6 +67,18 @@ impl RemoteRegistryArgs {
 
     /// Returns the PEM contents of `--registry-cacert`, if it is set.
     pub fn ca(&self) -> Result<Option<String>, Failure> {
-        input::read_optional_file(self.registry_cacert.as_deref())
+        input::read_optional_ca(self.registry_cacert.as_deref())
+    }
+
+    /// Returns the PEM with which this command itself connects, or an empty string. An empty file is
+    /// refused, because there is no stored CA that it could remove.
+    pub fn ca_for_connection(&self) -> Result<String, Failure> {
+        match self.ca()? {
+            Some(pem) if pem.trim().is_empty() => Err(Failure::refused(
+                "the `--registry-cacert` file is empty",
+                "pass a file with CA certificates in PEM format",
+            )),
+            pem => Ok(pem.unwrap_or_default()),
+        }
     }
 }

@@ -25,7 +25,7 @@ pub struct HarborClient {
 
 impl HarborClient {
     pub fn new(address: &str, login: &RemoteRegistryArgs) -> Result<HarborClient, Failure> {
-        let http = http_client::external(&login.ca()?.unwrap_or_default(), SystemRoots::Kept);
+        let http = http_client::external(&login.ca_for_connection()?, SystemRoots::Kept);
         let http =
             http.map_err(|error| Failure::failed("read --registry-cacert", error.as_ref()))?;
         let http = http

@@ -122,7 +122,7 @@ impl TransferOptions {
 
     /// Returns the PEM of `--registry-cacert`, or an empty string.
     pub fn ca(&self) -> Result<String, Failure> {
-        Ok(self.login.ca()?.unwrap_or_default())
+        self.login.ca_for_connection()
     }
 
     /// Creates a client for the remote registry at `address`.
