@@ -79,6 +79,12 @@ pub fn describe_error(error: reqwest::Error) -> String {
     }
 }
 
+/// Returns the status of an error response, and names the proxy if that may have sent it.
+pub fn describe_status(response: &Response) -> String {
+    let route = proxy::describe_response_route(response);
+    format!("{}{route}", response.status())
+}
+
 fn plain_cause(failure: RequestFailure) -> Option<&'static str> {
     Some(match failure {
         RequestFailure::InvalidProxy => "the request was not sent",

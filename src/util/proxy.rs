@@ -8,9 +8,9 @@ use std::net::IpAddr;
 
 use hyper_util::client::proxy::matcher::Matcher;
 use reqwest::dns::{Addrs, Name, Resolve, Resolving};
-use reqwest::{ClientBuilder, Proxy, Url};
+use reqwest::{ClientBuilder, Proxy, Response, Url};
 
-const VARIABLES: [&str; 3] = ["HTTPS_PROXY", "HTTP_PROXY", "ALL_PROXY"];
+pub const VARIABLES: [&str; 3] = ["HTTPS_PROXY", "HTTP_PROXY", "ALL_PROXY"];
 /// Follows a variable's name in the host name that stands for its invalid proxy.
 const INVALID_SUFFIX: &str = ".proxy.invalid";
 
@@ -37,20 +37,21 @@ pub fn authority(url: &Url) -> String {
         .map_or(host.to_owned(), |port| format!("{host}:{port}"))
 }
 
-/// Returns the value of a variable, in either case. An empty value counts as unset.
-fn variable(name: &str) -> Option<String> {
-    let values = [name, &name.to_ascii_lowercase()].map(std::env::var_os);
-    let value = values.into_iter().flatten().find(|text| !text.is_empty())?;
-    Some(value.to_string_lossy().into_owned())
+/// Returns the value that `lookup` has for a variable, in either case. An empty value counts as unset.
+pub fn in_either_case(name: &str, lookup: impl Fn(&str) -> Option<String>) -> Option<String> {
+    let values = [lookup(name), lookup(&name.to_ascii_lowercase())];
+    values.into_iter().flatten().find(|text| !text.is_empty())
 }
 
-/// Returns whether the environment names a proxy.
-pub fn is_configured() -> bool {
-    VARIABLES.iter().any(|name| variable(name).is_some())
+/// Returns the value of a variable in this process's environment.
+fn variable(name: &str) -> Option<String> {
+    in_either_case(name, |name| {
+        Some(std::env::var_os(name)?.to_string_lossy().into_owned())
+    })
 }
 
 /// Parses the value of the variable `name`.
-fn parse(name: &str, value: &str) -> Result<Url, InvalidProxy> {
+pub fn parse(name: &str, value: &str) -> Result<Url, InvalidProxy> {
     let is_usable = |text: &str| {
         Matcher::builder()
             .all(text.to_owned())
@@ -97,7 +98,7 @@ fn is_exempt(url: &Url, no_proxy: &str) -> bool {
 }
 
 /// Returns the proxy for `url`. `variable` looks up an environment variable.
-fn select(
+pub fn select(
     url: &Url,
     variable: impl Fn(&str) -> Option<String>,
 ) -> Result<Option<Url>, InvalidProxy> {
@@ -145,12 +146,6 @@ pub fn configure(builder: ClientBuilder) -> ClientBuilder {
     configure_with(builder, variable)
 }
 
-/// Returns the proxy setting of a client whose owner calls [`check_environment`] itself. It ignores
-/// an invalid variable.
-pub fn ignoring_invalid() -> Proxy {
-    Proxy::custom(|url| select(url, variable).ok().flatten())
-}
-
 /// Returns the proxy that the failed request used.
 pub fn used_by(error: &reqwest::Error) -> Option<Url> {
     select(error.url()?, variable).ok()?
@@ -158,9 +153,47 @@ pub fn used_by(error: &reqwest::Error) -> Option<Url> {
 
 /// Returns ` through the proxy HOST` if the failed request used a proxy, or else an empty string.
 pub fn describe_route(error: &reqwest::Error) -> String {
-    used_by(error).map_or(String::new(), |proxy| {
-        format!(" through the proxy {}", authority(&proxy))
-    })
+    used_by(error).as_ref().map_or(String::new(), route_through)
+}
+
+/// Returns ` through the proxy HOST`, without the proxy's credentials.
+pub fn route_through(proxy: &Url) -> String {
+    format!(" through the proxy {}", authority(proxy))
+}
+
+/// Returns ` through the proxy HOST` if a proxy may have sent `response` instead of the server, or
+/// else an empty string.
+pub fn describe_response_route(response: &Response) -> String {
+    response_route(response.url(), variable)
+}
+
+fn response_route(url: &Url, variable: impl Fn(&str) -> Option<String>) -> String {
+    match select(url, variable) {
+        // A proxy cannot respond inside a TLS tunnel. Its refusal to open one is a failed request.
+        Ok(Some(proxy)) if url.scheme() == "http" => route_through(&proxy),
+        _ => String::new(),
+    }
+}
+
+#[test]
+fn a_plain_http_response_names_the_proxy_without_its_password() {
+    let lookup = |name: &str| match name {
+        "ALL_PROXY" | "NO_PROXY" => Some(String::new()),
+        "all_proxy" => Some("http://ann:secret@proxy.example:3128".to_owned()),
+        "no_proxy" => Some("corp.example".to_owned()),
+        _ => None,
+    };
+    for (url, expected) in [
+        (
+            "http://trivy-adapter:8080",
+            " through the proxy proxy.example:3128",
+        ),
+        ("https://trivy-adapter:8080", ""),
+        ("http://trivy.corp.example", ""),
+    ] {
+        let route = response_route(&url.parse().unwrap(), |name| in_either_case(name, lookup));
+        assert_eq!(route, expected, "{url}");
+    }
 }
 
 #[test]

@@ -18,10 +18,11 @@ use object_store::{
 use reqwest::Url;
 
 use crate::blobs::object_storage::backend::Address;
-use crate::blobs::object_storage::connector::Connector;
+use crate::blobs::object_storage::connector::{Connector, is_enabled};
 use crate::blobs::object_storage::credentials;
 use crate::blobs::object_storage::credentials::Environment;
-use crate::util::input_file;
+use crate::blobs::object_storage::proxy_rule::ProxyRule;
+use crate::util::{input_file, tls_trust};
 
 /// The deadline for one request, including its retries after `SlowDown`, timeouts and broken
 /// connections. Registry clients wait slightly longer.
@@ -85,14 +86,17 @@ fn read_ca(address: &Address) -> io::Result<String> {
     let Some(ca) = &address.access.ca else {
         return Ok(String::new());
     };
-    input_file::read_to_string(ca)
-        .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", ca.display())))
+    let pem = input_file::read_to_string(ca)
+        .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", ca.display())))?;
+    tls_trust::parse_bundle(&pem)
+        .map_err(|error| invalid(format!("{}: {error:#}", ca.display())))?;
+    Ok(pem)
 }
 
-fn connector(address: &Address, endpoint: Option<&str>) -> io::Result<Connector> {
+fn connector(address: &Address, env: &Environment) -> io::Result<Connector> {
     Ok(Connector {
         ca: read_ca(address)?,
-        endpoint: endpoint.and_then(|it| it.parse().ok()),
+        proxy_rule: ProxyRule::from_environment(env),
     })
 }
 
@@ -139,11 +143,9 @@ pub(super) fn s3_client_builder(
     let endpoint = configured
         .or_else(|| builder.get_config_value(&S3Endpoint))
         .or_else(|| builder.get_config_value(&Endpoint));
-    let connector = connector(address, endpoint.as_deref())?;
+    let connector = connector(address, env)?;
     if let Some(mut endpoint) = endpoint {
-        let style = builder.get_config_value(&VirtualHostedStyleRequest);
-        let style = style.unwrap_or_default().to_ascii_lowercase();
-        if ["1", "true", "on", "yes", "y"].contains(&style.as_str()) {
+        if is_enabled(builder.get_config_value(&VirtualHostedStyleRequest)) {
             endpoint = virtual_hosted(&endpoint, address.url.host_str().unwrap_or_default())?;
         }
         // This key takes precedence over `Endpoint`.
@@ -266,7 +268,7 @@ pub(super) fn connect_for(
             let google = google.with_client_options(options).with_retry(retry);
             into_handles(
                 google
-                    .with_http_connector(connector(address, endpoint)?)
+                    .with_http_connector(connector(address, env)?)
                     .build()?,
             )
         }
@@ -283,7 +285,7 @@ pub(super) fn connect_for(
                 azure
                     .with_client_options(options)
                     .with_retry(retry)
-                    .with_http_connector(connector(address, endpoint)?)
+                    .with_http_connector(connector(address, env)?)
                     .build()?,
             )
         }

@@ -213,3 +213,19 @@ fn retries_are_limited_by_time_and_end_before_the_deadline() {
     assert!(shortest >= retry.retry_timeout.as_secs_f64());
     assert!(retry.retry_timeout + retry.backoff.max_backoff < REQUEST_TIMEOUT);
 }
+
+#[test]
+fn a_ca_file_without_a_certificate_is_refused() {
+    let file = tempfile::NamedTempFile::new().unwrap();
+    let key = rcgen::KeyPair::generate().unwrap();
+    fs::write(file.path(), key.serialize_pem()).unwrap();
+    let mut address = address(Some(LOOPBACK));
+    address.access.ca = Some(file.path().to_owned());
+    let error = s3_client_builder(&address, &environment(&KEYS))
+        .err()
+        .unwrap();
+    assert!(
+        error.to_string().contains("found no CA certificate"),
+        "{error}"
+    );
+}

@@ -17,6 +17,8 @@ use object_store::CredentialProvider;
 use object_store::aws::{AmazonS3Builder, AmazonS3ConfigKey, AwsCredential, AwsCredentialProvider};
 use tokio::time::Instant;
 
+use crate::blobs::object_storage::connector::Connector;
+use crate::blobs::object_storage::proxy_rule::ProxyRule;
 use crate::util::input_file;
 use crate::util::locks::Locked;
 
@@ -263,11 +265,12 @@ pub(crate) fn aws_credentials(
     region: &str,
     access_key: Option<(&str, &str)>,
 ) -> io::Result<AwsCredentialProvider> {
+    let env = environment();
     let builder = match access_key {
         Some((id, secret)) => AmazonS3Builder::new()
             .with_access_key_id(id)
             .with_secret_access_key(secret),
-        None => s3_builder(&environment())?,
+        None => s3_builder(&env)?,
     };
     let region = builder
         .get_config_value(&AmazonS3ConfigKey::Region)
@@ -276,6 +279,10 @@ pub(crate) fn aws_credentials(
     let client = builder
         .with_region(region)
         .with_bucket_name("unused")
+        .with_http_connector(Connector {
+            ca: String::new(),
+            proxy_rule: ProxyRule::from_environment(&env),
+        })
         .build()?;
     Ok(client.credentials().clone())
 }

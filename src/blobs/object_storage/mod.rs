@@ -19,6 +19,7 @@ pub(super) mod health;
 mod health_tests;
 mod marker_object;
 pub(super) mod probe;
+mod proxy_rule;
 mod redirects;
 pub(super) mod store_error;
 pub(super) mod verify;

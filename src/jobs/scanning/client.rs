@@ -141,7 +141,8 @@ impl Adapter {
         let request = self.http.clone()?.get(self.url(&["metadata"])?);
         let response = self.send(request).await?;
         if !response.status().is_success() {
-            return Err(format!("the scanner returned HTTP {}", response.status()));
+            let status = http_client::describe_status(&response);
+            return Err(format!("the scanner returned HTTP {status}"));
         }
         let info = serde_json::from_slice(&read_body(response).await?);
         info.map_err(|error| {
@@ -227,7 +228,7 @@ impl Adapter {
 
     /// Returns the status and the start of the body of an error response, on one line.
     async fn describe(&self, response: Response) -> String {
-        let status = response.status();
+        let status = http_client::describe_status(&response);
         let body = read_body(response).await.unwrap_or_default();
         let text = self.redact(&String::from_utf8_lossy(&body));
         format!("{status} {text}").trim_end().to_owned()

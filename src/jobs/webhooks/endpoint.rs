@@ -6,8 +6,8 @@ use aws_lc_rs::hmac;
 use reqwest::StatusCode;
 
 use crate::model::webhook::{RequestBody, Webhook};
-use crate::util::http_client;
 use crate::util::remote_text::redact;
+use crate::util::{http_client, proxy};
 
 /// The number of a test event. Real events start at 1.
 pub(crate) const TEST_EVENT: u64 = 0;
@@ -26,6 +26,8 @@ pub(crate) struct Endpoint<'a> {
 pub(crate) struct Attempt {
     /// The response status, or the reason why there was no response.
     pub status: Result<StatusCode, String>,
+    /// Names the proxy, if that may have sent the response.
+    route: String,
     /// The start of the response body, redacted.
     pub body: String,
 }
@@ -40,7 +42,7 @@ impl Attempt {
     /// Describes the result for logs.
     pub fn summary(&self) -> String {
         match &self.status {
-            Ok(status) => format!("the endpoint returned HTTP {status}"),
+            Ok(status) => format!("the endpoint returned HTTP {status}{}", self.route),
             Err(reason) => reason.clone(),
         }
     }
@@ -73,10 +75,12 @@ impl<'a> Endpoint<'a> {
         match self.send(number, payload).await {
             Ok(response) => Attempt {
                 status: Ok(response.status()),
+                route: proxy::describe_response_route(&response),
                 body: redact(&read_body(response).await, &secrets),
             },
             Err(reason) => Attempt {
                 status: Err(reason),
+                route: String::new(),
                 body: String::new(),
             },
         }
@@ -124,11 +128,17 @@ mod tests {
     fn only_400_413_and_422_are_rejections() {
         let attempt = |status| Attempt {
             status: Ok(StatusCode::from_u16(status).unwrap()),
+            route: " through the proxy p".to_owned(),
             body: "cannot POST /s3cret".to_owned(),
         };
         let rejections = (200..600).filter(|status| attempt(*status).is_rejection());
         assert_eq!(rejections.collect::<Vec<u16>>(), [400, 413, 422]);
         assert_eq!(attempt(204).error(), None);
+        assert!(
+            attempt(403)
+                .summary()
+                .ends_with("403 Forbidden through the proxy p")
+        );
         assert!(attempt(404).error().unwrap().contains("s3cret"));
         assert!(!attempt(404).summary().contains("s3cret"));
     }

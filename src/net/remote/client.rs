@@ -402,9 +402,10 @@ impl Remote {
                 Err(error)
             }
             _ if status.is_server_error() => {
+                let status = http_client::describe_status(&response);
                 let reason = match self.redirect_host(&response) {
                     Some(host) => format!("it redirects to {host}, which returned {status}"),
-                    None => status.to_string(),
+                    None => status,
                 };
                 let error = RemoteError::Away(name(), reason);
                 if let Some(delay) = self.requested_delay(&response) {
@@ -422,7 +423,8 @@ impl Remote {
 
     /// Returns the message in an error response, or its status if it has none.
     async fn reason(&self, response: Response, with_status: bool) -> String {
-        let (status, host) = (response.status(), self.redirect_host(&response));
+        let status = http_client::describe_status(&response);
+        let host = self.redirect_host(&response);
         let body = self.body(response, MAX_ERROR_BODY_SIZE).await;
         let parsed = serde_json::from_slice(&body.unwrap_or_default()).ok();
         let reason = match parsed
@@ -431,7 +433,7 @@ impl Remote {
         {
             Some(reason) if with_status => format!("{status}: {reason}"),
             Some(reason) => reason,
-            None => status.to_string(),
+            None => status,
         };
         match host {
             Some(host) => format!("it redirects to {host}, which returned {reason}"),

@@ -17,7 +17,7 @@ use crate::net::remote::circuit_breaker::retry_after;
 use crate::net::remote::error::{RemoteError, describe_failure};
 use crate::net::remote::redirects;
 use crate::util::cache::Cache;
-use crate::util::http_client::read_body;
+use crate::util::http_client::{describe_status, read_body};
 use crate::util::locks::Locked;
 use crate::util::proxy::authority;
 use crate::util::request_failure::RequestFailure;
@@ -284,6 +284,7 @@ impl TokenCache {
                 let retry_after = retry_after(response.headers());
                 let is_limited = status == StatusCode::TOO_MANY_REQUESTS;
                 if status.is_server_error() || is_limited {
+                    let status = describe_status(&response);
                     let reason = format!("token server {server} returned {status}");
                     return Err(LoginError {
                         error: RemoteError::Away(registry_host, reason),
@@ -292,6 +293,7 @@ impl TokenCache {
                     });
                 }
                 if !status.is_success() {
+                    let status = describe_status(&response);
                     return Err(refused(&format!("token server {server} returned {status}")));
                 }
                 let body = read_body(response, MAX_RESPONSE_BYTES).await;
