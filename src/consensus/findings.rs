@@ -77,8 +77,10 @@ pub(crate) struct Latest {
     pub digest: u64,
     /// The requests that worked through this node at its last periodic evaluation.
     pub verdict: Option<Service>,
-    /// Whether a condition other than a freeze stops all pushes through this node.
+    /// Whether a condition that is not deliberate stops all pushes through this node.
     pub blocks_pushes: bool,
+    /// When each missing route between two responding nodes was first seen.
+    pub missing_routes: BTreeMap<(NodeId, NodeId), std::time::Instant>,
     pub waiting: WaitingNodes,
     /// The state of this node's last rollout, if its Helm release takes turns.
     pub rollout: Option<NodeReport>,

@@ -103,6 +103,11 @@ pub struct StatusInputs {
     /// Whether no leader has recently confirmed that this node is up to date.
     pub is_stale: bool,
     pub now_ms: u64,
+    /// The time of the Raft log, by which the grace period of a drain ends.
+    pub log_time_ms: u64,
+    /// The sources and destinations of the routes that have been missing so briefly that a restart
+    /// or the end of a drill explains it.
+    pub reconnecting: BTreeSet<(NodeId, NodeId)>,
     pub round_trips: RoundTrips,
     pub profile: Profile,
     pub preferred_leader: Option<String>,
@@ -169,16 +174,6 @@ impl StatusInputs {
 
     pub(super) fn awaits(&self, region: &str) -> bool {
         self.awaited.iter().any(|it| it.region.as_str() == region)
-    }
-
-    /// Returns the peers that the node `id` reaches only over connections that are already open.
-    pub(super) fn unconnectable(&self, id: NodeId) -> BTreeSet<NodeId> {
-        let report = self.reports.get(&id).into_iter();
-        report
-            .flat_map(|it| &it.unconnectable)
-            .copied()
-            .map(NodeId)
-            .collect()
     }
 
     /// Returns whether this node is in contact with a leader that can commit writes.

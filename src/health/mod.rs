@@ -9,6 +9,7 @@ mod addresses;
 mod arbiter;
 mod backlogs;
 mod catching_up;
+mod certificate_dates;
 mod checks;
 mod clocks;
 mod collect;

@@ -37,8 +37,8 @@ impl StatusInputs {
                 .filter(|it| it.is_failure() == is_failure);
             Vec::from_iter(selected.map(|it| it.message.clone()))
         };
-        // A freeze is deliberate, and programs treat a cluster that is not writable as broken.
-        let faults = conditions.iter().filter(|it| !codes::FROZEN.matches(it));
+        // Programs and alerts treat a region that is not writable as broken.
+        let faults = conditions.iter().filter(|it| !codes::is_deliberate(it));
         let jobs = jobs::merge_jobs(&self.nodes, &self.statuses, leader)
             .jobs
             .into_iter();

@@ -6,17 +6,18 @@
 # its own gauge where there is one, which stays current if the evaluation of the status is stuck.
 alerts:
   # Only a 5xx response to a client is a failure. Login challenges, missing tags and refusals count neither way.
+  # The 503 responses of a drill, a drained region and a stopping node are deliberate.
   - record: roadstead:requests:rate3m
     expr: sum without (route, status) (rate(roadstead_http_requests_total{route=~"token|get-manifest|get-blob",status!~"4.."}[3m]))
     labels: {requests: pulls}
   - record: roadstead:failures:rate3m
-    expr: sum without (route, status) (rate(roadstead_http_requests_total{route=~"token|get-manifest|get-blob",status=~"5.."}[3m]) or -rate(roadstead_background_failures_total{route=~"token|get-manifest|get-blob"}[3m])) unless on (instance) max_over_time(roadstead_drill_active[4m]) > 0
+    expr: sum without (route, status) (rate(roadstead_http_requests_total{route=~"token|get-manifest|get-blob",status=~"5.."}[3m]) or -rate(roadstead_background_failures_total{route=~"token|get-manifest|get-blob"}[3m])) unless on (instance) max_over_time(roadstead_drill_active[4m]) > 0 unless on (instance) max_over_time(roadstead_serving_problem{cause="stopping"}[4m]) > 0
     labels: {requests: pulls}
   - record: roadstead:requests:rate3m
     expr: sum without (route, status) (rate(roadstead_http_requests_total{route=~"put-manifest|start-upload|append-upload|finish-upload",status!~"4.."}[3m]))
     labels: {requests: pushes}
   - record: roadstead:failures:rate3m
-    expr: sum without (route, status) (rate(roadstead_http_requests_total{route=~"put-manifest|start-upload|append-upload|finish-upload",status=~"5.."}[3m]) or -rate(roadstead_background_failures_total{route=~"put-manifest|start-upload|append-upload|finish-upload"}[3m])) unless on (instance) max_over_time(roadstead_drill_active[4m]) > 0
+    expr: sum without (route, status) (rate(roadstead_http_requests_total{route=~"put-manifest|start-upload|append-upload|finish-upload",status=~"5.."}[3m]) or -rate(roadstead_background_failures_total{route=~"put-manifest|start-upload|append-upload|finish-upload"}[3m])) unless on (instance) max_over_time(roadstead_drill_active[4m]) > 0 unless on (instance) max_over_time(roadstead_serving_problem{cause=~"draining|stopping"}[4m]) > 0
     labels: {requests: pushes}
   # The regions of the cluster that this Prometheus has not scraped for a day.
   - record: roadstead:unscraped_regions
@@ -47,7 +48,7 @@ alerts:
       runbook: docs/reference/conditions.md#causes
   # Three causes stop both pulls and pushes, and page here. For the others, a node that accepts no
   # pushes or has lost a blob pages under that name. Failing new connections alone do not page, because
-  # the open ones usually suffice. If they do not, the error budget pages.
+  # the open ones usually suffice. If they do not, the error budget pages. A quota or a stop alone is deliberate.
   - alert: RoadsteadRequestsBlocked
     expr: >-
       (roadstead_serving{requests="pulls"} < 1 or roadstead_serving == 0.5)
@@ -57,6 +58,9 @@ alerts:
       unless on (instance) roadstead_serving_problem{cause=~"certificate|auth_max_stale|other_cluster"} > 0)
       unless on (instance) (roadstead_serving_problem{cause="new_connections"} > 0 unless on (instance)
       roadstead_serving_problem{cause=~"ack|address|auth_max_stale|certificate|full_disk|other_cluster|replicas|server_errors"} > 0)
+      unless on (instance, requests) (roadstead_serving{requests="pushes"} and on (instance) roadstead_serving_problem{cause="quota"} > 0
+      unless on (instance) roadstead_serving_problem{cause=~"ack|address|full_disk|server_errors"} > 0)
+      unless on (instance) roadstead_serving_problem{cause="stopping"} > 0
     for: 2m
     labels: {severity: critical}
     annotations:
@@ -264,14 +268,14 @@ alerts:
     labels: {severity: warning, code: clock_skew}
     annotations:
       summary: This region's clock differs from the other regions' clocks
-      description: Check time synchronization (NTP). Authentication uses the median of all clocks. In a cluster of two regions, either clock may be the wrong one.
+      description: Check time synchronization (NTP). Authentication uses the median of all clocks. If half or more of the clocks are wrong, this one may be right, so run `roadstead status`.
       runbook: docs/reference/conditions.md#clock_skew
-  # A cause that has its own critical alert pages under that name.
+  # A cause that has its own critical alert pages under that name. A node that finishes its transfers before a stop does not page.
   - alert: RoadsteadNoPushes
     expr: >-
       roadstead_writable == 0
       unless on (instance) max_over_time(roadstead_drill_active[1m]) > 0
-      unless on (instance) roadstead_serving_problem{cause=~"certificate|auth_max_stale|other_cluster"} > 0
+      unless on (instance) roadstead_serving_problem{cause=~"certificate|auth_max_stale|other_cluster|stopping"} > 0
       unless on (instance) ALERTS{alertname=~"Roadstead(VolumeStalled|StoreFailing)"}
       unless on (instance) (roadstead_serving_problem{cause="log_entry"} > 0 and on () ALERTS{alertname="RoadsteadLogHalted"})
     for: 2m

@@ -67,7 +67,8 @@ pub(super) fn render_report(report: &StatusReport) -> String {
     let is_stale = serving
         .values()
         .any(|it| it.causes.iter().any(|cause| cause == "stale"));
-    if !status.writable && !is_stale && !accepting.is_empty() {
+    let refuses_pushes = !status.writable || report.pushes == Some(Availability::No);
+    if refuses_pushes && !is_stale && !accepting.is_empty() {
         text.push_str(&format!(
             "\nregions that accept pushes: {}",
             accepting.join(", ")
@@ -84,6 +85,7 @@ pub(super) fn render_report(report: &StatusReport) -> String {
     if !(has_no_issues && status.repair.is_none() && scrubs.is_none()) {
         text.push('\n');
     }
+    text.extend(render_sole_replicas(status));
     if let Some(arbiter) = &report.arbiter {
         text.push_str(&format!("arbiter: {arbiter}\n"));
     }
@@ -93,6 +95,16 @@ pub(super) fn render_report(report: &StatusReport) -> String {
         &report.refused_drills,
     ));
     text
+}
+
+/// Explains why a healthy cluster tolerates no failure, if blobs with one replica are a reason.
+fn render_sole_replicas(status: &Status) -> Option<String> {
+    let regions = status.regions.iter();
+    let blobs: u64 = regions.clone().map(|region| region.sole_copies).sum();
+    let data_regions = regions.filter(|region| region.role.stores_blobs()).count();
+    (status.healthy && status.failure_tolerance == 0 && data_regions > 1 && blobs > 0).then(|| {
+        format!("failure tolerance: {blobs} blob(s) have only one replica; see `roadstead risk`\n")
+    })
 }
 
 /// Formats the traffic between regions, busiest first. Returns `None` if there was none.
@@ -314,6 +326,24 @@ mod tests {
         assert!(render_report(&report).contains("accept pushes: r2"));
         report.status.regions[1].out_of_service = Some("maintenance".to_owned());
         assert!(!render_report(&report).contains("accept pushes"));
+    }
+
+    #[test]
+    fn drained_region_names_the_regions_that_accept_pushes() {
+        let mut drained = report(&status(true));
+        drained.serving.entry("r2".into()).or_default();
+        assert!(!render_report(&drained).contains("accept pushes"));
+        drained.pushes = Some(Availability::No);
+        assert!(render_report(&drained).contains("accept pushes: r2"));
+    }
+
+    #[test]
+    fn healthy_cluster_without_tolerance_names_its_sole_replicas() {
+        let mut status = status(true);
+        assert!(!render(&status).contains("only one replica"));
+        status.failure_tolerance = 0;
+        status.regions[1].sole_copies = 3;
+        assert!(render(&status).contains("3 blob(s) have only one replica; see `roadstead risk`"));
     }
 
     #[test]

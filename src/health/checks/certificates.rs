@@ -34,7 +34,9 @@ impl StatusInputs {
     ) {
         for certificate in &status.certificates {
             let (subject, lifetime) = describe(node, certificate);
-            let Some(violation) = lifetime.violation(self.now_ms) else {
+            let violation = lifetime.violation(self.now_ms);
+            let Some(violation) = violation.filter(|_| self.better_clock_offset_ms().is_none())
+            else {
                 continue;
             };
             let code = if certificate.is_for_clients {
@@ -56,7 +58,8 @@ impl StatusInputs {
                 .flat_map(|it| &it.certificates)
                 .map(|it| describe(node, it))
         });
-        let due = certificates.filter(|(_, it)| it.is_due(self.now_ms));
+        let now_ms = self.certificate_time_ms();
+        let due = certificates.filter(|(_, it)| it.is_due(now_ms));
         let mut all = Vec::from_iter(due.map(|(subject, it)| {
             Expiry::new(
                 ExpiryKind::Certificate,

@@ -92,7 +92,7 @@ impl StatusInputs {
         let (name, state) = (&region.name, region.state);
         let code = match state {
             State::Up => return None,
-            State::Draining => codes::REGION_DRAINING,
+            State::Draining => return Some(self.drain(name)),
             State::Joining => codes::REGION_JOINING,
             State::Unreachable => codes::REGION_UNREACHABLE,
         };
@@ -103,6 +103,22 @@ impl StatusInputs {
         // A node that is shutting down still serves pulls, and has a condition of its own.
         let is_silent = !self.statuses.keys().any(|id| condition.concerns(*id));
         Some(condition.failing_if(!is_optional).effective_if(is_silent))
+    }
+
+    /// Reports a draining region, which still accepts pushes during the grace period.
+    fn drain(&self, region: &str) -> Condition {
+        let has_drained = self
+            .nodes
+            .iter()
+            .any(|node| node.region.as_str() == region && node.has_drained(self.log_time_ms));
+        let effect = if has_drained {
+            ", and refuses pushes on purpose; push to another region"
+        } else {
+            ""
+        };
+        let message = format!("region {region} is draining{effect}");
+        self.about_region(codes::REGION_DRAINING, region, message)
+            .effective_if(has_drained)
     }
 
     fn active_node_problem(&self, region: &Region) -> Option<Condition> {

@@ -37,7 +37,7 @@ impl StatusInputs {
         let address = self.peer_address.parse::<SocketAddr>();
         let latency = latency.filter(|_| !address.is_ok_and(|it| it.ip().is_loopback()));
         all.extend(latency.map(|it| codes::ROUND_TRIP_TOO_LONG.of_cluster(it)));
-        all.extend(clocks::conditions(&self.clock_offsets_ms, name));
+        all.extend(clocks::conditions(&self.clock_errors_ms(), name));
         all.extend(self.learner_conditions());
     }
 
@@ -63,13 +63,23 @@ impl StatusInputs {
             }
         };
         let others = Vec::from_iter(others.iter().map(|it| it.as_str())).join(", ");
+        let (code, advice) = if peers == self.date_conflicts(node.id) {
+            (
+                codes::PEER_CERTIFICATE_DATES,
+                "a clock is outside the dates of a peer certificate, so correct it",
+            )
+        } else {
+            (
+                codes::NEW_CONNECTIONS_FAIL,
+                "check the firewalls, load balancers and peer certificates",
+            )
+        };
         let message = format!(
             "region {} cannot open new connections to {others}, although its open ones work, so a \
-             restart would cut it off from them; check the firewalls, load balancers and peer \
-             certificates before any node restarts",
+             restart would cut it off from them; {advice} before any node restarts",
             node.region
         );
-        let condition = about_node(codes::NEW_CONNECTIONS_FAIL, node, message);
+        let condition = about_node(code, node, message);
         Some(condition.with_effect(effect(unavailable_blobs > 0), effect(lacks_receivers)))
     }
 }

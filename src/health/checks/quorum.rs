@@ -1,6 +1,7 @@
 //! Whether the cluster can commit writes, and whether each node receives them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
 
 use crate::health::inputs::{StatusInputs, about_node};
 use crate::health::types::VolumeKind;
@@ -8,9 +9,48 @@ use crate::health::{rivals, volumes};
 use crate::model::conditions::{Condition, RESTORE_QUORUM, codes};
 use crate::model::halt::HALT_REMEDY;
 use crate::model::service::Availability::{Degraded, No, Yes};
+use crate::model::topology::NodeId;
 use crate::state::query::NodeInfo;
 
+/// How long two responding nodes may lack a route after a restart or a drill.
+const RECONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
 impl StatusInputs {
+    /// Updates when each missing route from or to the leader was `first_seen`, and sets `reconnecting`.
+    pub(in crate::health) fn note_missing_routes(
+        &mut self,
+        first_seen: &mut BTreeMap<(NodeId, NodeId), Instant>,
+        now: Instant,
+    ) {
+        let mut missing = BTreeMap::new();
+        if let Some(leader) = self.raft.leader.filter(|id| self.statuses.contains_key(id)) {
+            let routes = self
+                .statuses
+                .keys()
+                .flat_map(|id| [(leader, *id), (*id, leader)]);
+            for route in routes.filter(|(from, to)| self.lacks_route(*from, *to)) {
+                missing.insert(route, first_seen.get(&route).copied().unwrap_or(now));
+            }
+        }
+        let recent = missing
+            .iter()
+            .filter(|(_, since)| now.saturating_duration_since(**since) < RECONNECT_TIMEOUT);
+        self.reconnecting = recent.map(|(route, _)| *route).collect();
+        *first_seen = missing;
+    }
+
+    /// Ends the message about a missing `route` with the `remedy`, unless the route may return by itself.
+    fn advise(&self, mut condition: Condition, route: (NodeId, NodeId), remedy: &str) -> Condition {
+        let advice = if self.reconnecting.contains(&route) {
+            "Wait a few seconds for the nodes to reconnect.".clone_into(&mut condition.next_step);
+            "this is normal for a few seconds after a restart or a drill"
+        } else {
+            remedy
+        };
+        condition.message = format!("{}; {advice}", condition.message);
+        condition
+    }
+
     pub(super) fn check_quorum(&self, all: &mut Vec<Condition>) {
         let has_quorum = self.has_quorum();
         let needs_quorum_for_tags = !self.linearizable_prefixes.is_empty();
@@ -130,20 +170,24 @@ impl StatusInputs {
             if self.lacks_route(leader, node.id) {
                 let message = format!(
                     "region {} receives no updates, because the leader cannot connect to its peer \
-                     address {}; check the firewall and `peer.advertise`",
+                     address {}",
                     node.region, node.peer
                 );
                 let condition = about_node(codes::NO_UPDATES, node, message);
+                let remedy = "check the firewall and `peer.advertise`";
+                let condition = self.advise(condition, (leader, node.id), remedy);
                 let condition = condition.failing_if(is_local || node.role.votes());
                 all.push(condition.effective_if(stops_pushes));
             } else if !is_local && stops_pushes && self.lacks_route(node.id, leader) {
                 let message = format!(
-                    "region {} cannot connect to the leader in {}, so it accepts no pushes; check \
-                     the firewall in front of the leader, unless one of the two nodes has just started",
+                    "region {} cannot connect to the leader in {}, so it accepts no pushes",
                     node.region,
                     self.name_of(leader)
                 );
-                all.push(about_node(codes::NO_QUORUM, node, message).failing_if(node.role.votes()));
+                let condition = about_node(codes::NO_QUORUM, node, message);
+                let remedy = "check the firewall in front of the leader";
+                let condition = self.advise(condition, (node.id, leader), remedy);
+                all.push(condition.failing_if(node.role.votes()));
             } else if is_local && is_stale && (stops_pushes || node.id != leader) {
                 let message = "this node is stale: no leader has confirmed that it is up to date";
                 all.push(about_node(codes::STALE, node, message).effective_if(stops_pushes));

@@ -3,9 +3,10 @@
 use crate::health::inputs::{StatusInputs, about_node};
 use crate::health::types::JobState;
 use crate::health::{jobs, secrets};
-use crate::model::conditions::{Condition, codes};
+use crate::model::conditions::{Audience, Condition, abridged, codes};
 use crate::model::lineage::{MIGRATION_ACTOR, RESTORE_ACTOR};
 use crate::model::policy::Prefix;
+use crate::model::service::Availability::{Degraded, Yes};
 use crate::model::topology::RegionName;
 use crate::state::query::{GcPause, NodeInfo};
 
@@ -34,18 +35,7 @@ impl StatusInputs {
                 .iter()
                 .map(|it| codes::SIGNER_TOO_BROAD.of_cluster(it)),
         );
-        let fullest = self
-            .nearly_full_quotas
-            .iter()
-            .max_by_key(|(_, percent)| *percent);
-        all.extend(fullest.map(|(prefix, percent)| {
-            let condition = codes::QUOTA_NEARLY_FULL.of_cluster(format!(
-                "the quota of {prefix} is at {percent} % (nearly full quotas: {}); see \
-                 `roadstead usage`",
-                self.nearly_full_quotas.len()
-            ));
-            condition.about(format!("prefix {prefix}"))
-        }));
+        self.check_quotas(all);
         for (code, count, problem) in [
             (
                 codes::REPORTS_OVERDUE,
@@ -81,6 +71,38 @@ impl StatusInputs {
                 let condition = self.about_region(code, region, message);
                 all.push(condition.about(format!("job {}", job.name)));
             }
+        }
+    }
+
+    /// Reports the quotas that are used up, and the fullest of the others.
+    fn check_quotas(&self, all: &mut Vec<Condition>) {
+        let quotas = self.nearly_full_quotas.iter();
+        let (full, others): (Vec<_>, Vec<_>) = quotas.partition(|(_, percent)| *percent >= 100);
+        let (total, prefixes): (Vec<&str>, Vec<&str>) = full
+            .iter()
+            .map(|(prefix, _)| prefix.as_str())
+            .partition(|prefix| *prefix == Prefix::All.as_str());
+        let refusal = |names: &str| {
+            let condition = codes::QUOTA_NEARLY_FULL.of_cluster(format!(
+                "the quota of {names} is used up, so pushes that add to its usage are refused; \
+                 delete images or raise the quota, see `roadstead usage`"
+            ));
+            condition.about(format!("prefix {names}"))
+        };
+        all.extend(total.into_iter().map(|prefix| Condition {
+            audience: Audience::Everyone,
+            ..refusal(prefix).with_effect(Yes, Degraded)
+        }));
+        // One team that fills its own quota must not lower the verdict of the cluster.
+        all.extend(abridged(&prefixes).as_deref().map(refusal));
+        if let Some((prefix, percent)) = others.iter().max_by_key(|(_, percent)| *percent) {
+            let condition = codes::QUOTA_NEARLY_FULL.of_cluster(format!(
+                "the quota of {prefix} is at {percent} % (nearly full quotas: {}); see \
+                 `roadstead usage`",
+                others.len()
+            ));
+            let condition = condition.about(format!("prefix {prefix}"));
+            all.push(condition.effective_if(false));
         }
     }
 

@@ -1,7 +1,7 @@
 //! Gathers the inputs of the cluster status from the local state and from the other nodes.
 
 use std::io;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use futures_util::future::OptionFuture;
 
@@ -139,7 +139,7 @@ pub(super) async fn observe(
     let lost = may_block(|| sources.metadata.lost_blobs(LOST_BLOB_PAGES))?;
     let consumers = view.consumers(now_ms)?;
     let waiting_nodes = sources.metadata.findings().latest().waiting.by_region();
-    let inputs = StatusInputs {
+    let mut inputs = StatusInputs {
         lost_blobs: lost.needed.len(),
         awaited_blobs: lost.awaited.len(),
         returning: lost.returning.clone(),
@@ -200,6 +200,8 @@ pub(super) async fn observe(
         linearizable_prefixes: linearizable.map(|(prefix, _)| prefix).collect(),
         is_stale: sources.metadata.check_fresh().is_err(),
         now_ms,
+        log_time_ms: view.log_time_ms()?,
+        reconnecting: Default::default(),
         round_trips: RoundTrips::from_statuses(&statuses),
         profile: sources.profile,
         preferred_leader: view.preferred_region()?.map(|region| region.to_string()),
@@ -229,6 +231,10 @@ pub(super) async fn observe(
             .map(|(id, own)| (*id, own.conditions.clone()))
             .collect(),
     };
+    inputs.note_missing_routes(
+        &mut sources.metadata.findings().latest().missing_routes,
+        Instant::now(),
+    );
     // A peer's digest does not show that the arbiter has become ready.
     let is_settled = |state| matches!(state, ArbiterState::Ready | ArbiterState::Unused);
     if !inputs.arbiter_state().is_none_or(is_settled) {

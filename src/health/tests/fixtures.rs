@@ -130,6 +130,8 @@ pub fn three_regions(reachable: &[u64]) -> StatusInputs {
         linearizable_prefixes: Default::default(),
         is_stale: false,
         now_ms: 0,
+        log_time_ms: 0,
+        reconnecting: Default::default(),
         profile: Profile::Local,
         preferred_leader: None,
         gc_pause: None,

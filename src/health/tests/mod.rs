@@ -1,7 +1,9 @@
 //! Tests of the cluster status.
 
 mod arbiter;
+mod clocks;
 mod conditions;
+mod deliberate;
 mod fixtures;
 mod health;
 mod recorded;

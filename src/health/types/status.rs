@@ -404,7 +404,7 @@ pub(crate) struct StatusReport {
     /// Whether pulls work in the regions that respond.
     #[serde(default)]
     pub pulls: Option<Availability>,
-    /// Whether pushes work through the responding node. Unlike `writable`, this also reflects a freeze of `*`.
+    /// Whether pushes work through the responding node. Unlike `writable`, this also reflects a drain and a freeze of `*`.
     #[serde(default)]
     pub pushes: Option<Availability>,
     /// Everything that is wrong, most urgent first. `reasons` and `warnings` have the same messages.

@@ -4,6 +4,7 @@
 //! reused. `ROADSTEAD_BLESS=1 cargo test --lib docs_tests` updates `docs/reference/conditions.md`.
 
 use crate::model::conditions::code::{AtFinalize, Code};
+use crate::model::conditions::condition::Condition;
 use crate::model::service::Availability::{Degraded, No, Yes};
 
 /// Defines a constant for each code, and lists all of them in `GROUPS`.
@@ -19,6 +20,13 @@ macro_rules! codes {
 /// Returns every code, most urgent first.
 pub(crate) fn all() -> impl Iterator<Item = &'static Code> {
     GROUPS.iter().flat_map(|(_, codes)| *codes)
+}
+
+/// Returns whether the effect of `condition` on requests is an operator's choice, and not a fault.
+pub(crate) fn is_deliberate(condition: &Condition) -> bool {
+    [FROZEN, REGION_DRAINING, QUOTA_NEARLY_FULL]
+        .iter()
+        .any(|code| code.matches(condition))
 }
 
 codes! {
@@ -100,8 +108,9 @@ codes! {
         "Wait until the region has caught up. If it makes no progress, read its log.",
         "operate/troubleshooting.md#a-node-cannot-join-or-start",
     );
-    REGION_DRAINING = Code::failure("region_draining").described(
-        "A region is handing over its replicas, and accepts no new ones.",
+    REGION_DRAINING = Code::failure("region_draining").with_cause("draining", Yes, No).described(
+        "A region is handing over its replicas, and accepts no new ones. After the grace period, it \
+         refuses pushes. This pages nobody, and does not change `writable`.",
         "Remove the region when the drain is complete, or cancel the drain.",
         "operate/regions.md",
     );
@@ -279,9 +288,9 @@ codes! {
         "Replace the certificate before any node restarts.",
         "operate/troubleshooting.md#peer-certificate-is-rejected-or-about-to-expire",
     );
-    NODE_STOPPING = Code::failure("node_stopping").with_cause("stopping", Yes, No).described(
-        "A node is shutting down. For another region's learner or standby, this is only a \
-         warning.",
+    NODE_STOPPING = Code::failure("node_stopping").with_cause("stopping", Degraded, No).described(
+        "A node is shutting down, and refuses new transfers near the end. For another region's \
+         learner or standby, this is only a warning.",
         "Wait for the node to restart, and stop no other region until then.",
         "operate/troubleshooting.md#a-region-is-unreachable",
     );
@@ -530,12 +539,16 @@ codes! {
         "operate/remote-learners.md",
     );
     CLOCK_SKEW = Code::warning("clock_skew").described(
-        "A node's clock differs from the median by more than five seconds.",
+        "A node's clock differs from the median by more than five seconds. If the median is more \
+         than a day outside the dates of a certificate, a clock that fits all certificates replaces it.",
         "Check the time synchronization (NTP).",
         "operate/troubleshooting.md#clock-skew",
     );
-    PEER_CERTIFICATE_DATES = Code::warning("peer_certificate_dates").described(
-        "TLS between two nodes fails, because one clock is outside the dates of a certificate.",
+    PEER_CERTIFICATE_DATES = Code::warning("peer_certificate_dates")
+    .with_cause("new_connections", Yes, Yes)
+    .described(
+        "TLS between two nodes fails, because one clock is outside the dates of a certificate. Open \
+         connections keep working. Pulls and pushes are degraded if they depend on such peers.",
         "Check the clocks of both nodes, and their certificates.",
         "operate/troubleshooting.md#clock-skew",
     );
@@ -608,9 +621,13 @@ codes! {
          reclaim-blobs --delete-adopted`.",
         "install/object-storage.md",
     );
-    QUOTA_NEARLY_FULL = Code::warning("quota_nearly_full").for_admins().described(
-        "A prefix uses at least 85% of a quota. Pushes to it are refused once the quota is \
-         reached.",
+    QUOTA_NEARLY_FULL = Code::warning("quota_nearly_full")
+    .for_admins()
+    .with_cause("quota", Yes, Yes)
+    .described(
+        "A prefix uses at least 85% of a quota. From 100%, the condition has its cause, and pushes \
+         that add to the usage are refused. Only the quota of `*` then shows as `pushes degraded`, \
+         and to every account.",
         "Run `roadstead usage`, and delete images or raise the quota.",
         "administer/quotas.md",
     );

@@ -169,7 +169,7 @@ impl LocalNode {
     /// Fails if this region is draining and the grace period of the drain has ended.
     pub fn check_accepts_pushes(&self) -> Result<(), Error> {
         match self.drain_record()? {
-            Some(record) if !is_in_grace(&record, self.view().log_time_ms()?) => {
+            Some(record) if record.has_drained(self.view().log_time_ms()?) => {
                 Err(Error::Unavailable(format!(
                     "region {} is draining and no longer accepts pushes; push to another region",
                     record.region
@@ -187,13 +187,6 @@ pub(crate) fn metered(bytes: ByteStream, counter: Counter) -> ByteStream {
     }))
 }
 
-/// Returns whether a node still accepts pushes: it is not being removed, and any drain is within
-/// its grace period.
-fn is_in_grace(record: &NodeInfo, now_ms: u64) -> bool {
-    let grace_end_ms = record.drained_at_ms.saturating_add(record.grace_ms);
-    record.removing == 0 && (!record.draining || now_ms < grace_end_ms)
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -202,13 +195,13 @@ mod tests {
     #[test]
     fn pushes_end_after_drain_grace_or_on_removal() {
         let mut record = NodeInfo::new(NodeId(1), "r1".parse().unwrap(), "a:1", Role::Voter);
-        assert!(is_in_grace(&record, u64::MAX));
+        assert!(!record.has_drained(u64::MAX));
         record.draining = true;
         record.drained_at_ms = 100;
         record.grace_ms = 50;
-        assert!(is_in_grace(&record, 149));
-        assert!(!is_in_grace(&record, 150));
+        assert!(!record.has_drained(149));
+        assert!(record.has_drained(150));
         record.removing = 9;
-        assert!(!is_in_grace(&record, 0));
+        assert!(record.has_drained(0));
     }
 }

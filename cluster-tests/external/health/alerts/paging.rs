@@ -161,6 +161,38 @@ fn one_cause_pages_under_one_name() {
     }
 }
 
+/// Clients keep pushing to a drained region and to a stopping node. `quota` has used up the quota of
+/// `*`. `both` also has a nearly full disk, which the quota must not excuse.
+const DELIBERATE_RULE_TEST: &str = r#"
+rule_files: [rules.yaml]
+tests:
+- interval: 1m
+  input_series:
+  - {series: 'roadstead_serving{instance="drained",requests="pushes"}', values: 0x30}
+  - {series: 'roadstead_serving_problem{instance="drained",cause="draining"}', values: 1x30}
+  - {series: 'roadstead_http_requests_total{instance="drained",route="start-upload",status="503"}', values: 0+60x30}
+  - {series: 'roadstead_writable{instance="stopping"}', values: 0x30}
+  - {series: 'roadstead_serving{instance="stopping",requests="pulls"}', values: 0.5x30}
+  - {series: 'roadstead_serving_problem{instance="stopping",cause="stopping"}', values: 1x30}
+  - {series: 'roadstead_http_requests_total{instance="stopping",route="get-blob",status="503"}', values: 0+60x30}
+  - {series: 'roadstead_http_requests_total{instance="stopping",route="start-upload",status="503"}', values: 0+60x30}
+  - {series: 'roadstead_serving{instance="quota",requests="pushes"}', values: 0.5x30}
+  - {series: 'roadstead_serving_problem{instance="quota",cause="quota"}', values: 1x30}
+  - {series: 'roadstead_serving{instance="both",requests="pushes"}', values: 0.5x30}
+  - {series: 'roadstead_serving_problem{instance="both",cause="quota"}', values: 1x30}
+  - {series: 'roadstead_serving_problem{instance="both",cause="full_disk"}', values: 1x30}
+  promql_expr_test:
+  - expr: max_over_time(ALERTS{alertstate="firing"}[30m])
+    eval_time: 29m
+    exp_samples:
+    - {labels: '{alertname="RoadsteadRequestsBlocked",alertstate="firing",severity="critical",instance="both",requests="pushes"}', value: 1}
+"#;
+
+#[test]
+fn a_drain_a_stop_and_a_quota_do_not_page() {
+    check_rules(DELIBERATE_RULE_TEST);
+}
+
 /// `frozen` has an alert of its own, `inodes_low` has none, and a notice must raise none.
 const CONDITION_RULE_TEST: &str = r#"
 rule_files: [rules.yaml]

@@ -125,6 +125,13 @@ impl NodeInfo {
         self.draining && !self.is_remote()
     }
 
+    /// Returns whether the node refuses pushes: it is draining, and its grace period has ended or
+    /// its removal has begun.
+    pub(crate) fn has_drained(&self, log_time_ms: u64) -> bool {
+        let grace_end_ms = self.drained_at_ms.saturating_add(self.grace_ms);
+        self.draining && (self.removing > 0 || log_time_ms >= grace_end_ms)
+    }
+
     /// Returns whether the node's replicas count: it stores blobs, has completed its inventory, and
     /// is neither unreachable nor draining.
     pub(crate) fn is_live(&self) -> bool {
