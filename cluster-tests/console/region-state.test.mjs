@@ -2,7 +2,8 @@
 
 import assert from 'node:assert/strict';
 import { test } from 'node:test';
-import { describeArbiter, describeRegion, describeTagsAtRisk } from '../../src/api/console/app/region-state.js';
+import { availability } from '../../src/api/console/app/attention.js';
+import { describeArbiter, describeIntolerance, describeRegion, describeTagsAtRisk, secondReplica } from '../../src/api/console/app/region-state.js';
 import { addCondition, healthyStatus, shareOf } from './statuses.mjs';
 
 const set = fields => (_, region) => Object.assign(region, fields);
@@ -39,6 +40,8 @@ const CASES = {
   'a joining region': ['degraded: joining, catching up: 25%, 9 s left, completeness unknown',
     set({ state: 'joining', catching_up: { done_bytes: 1, total_bytes: 4, eta_seconds: 9 } })],
   'a draining region': ['degraded: draining, up to date, 2 sole replicas', set({ state: 'draining', sole_copies: 2 })],
+  'a drained region': ['critical: pushes fail: draining, up to date, 0 sole replicas', set({ state: 'draining' }),
+    about('region_draining', { pushes: 'no', cause: 'draining' })],
   'an unreachable region': ['critical: unreachable, state unknown', set({ state: 'unreachable' })],
   'an unreachable region that has missed pushes': ['critical: unreachable, lacks 1 blob', set({ state: 'unreachable', blobs_missing: 1 })],
   'an outdated status': ['unknown: unknown', status => (status.isOutdated = true)],
@@ -77,6 +80,31 @@ test('only a ready arbiter without blocked prefixes promises that pushes continu
   assert.match(describeArbiter({ state: 'ready', blocked_pushes: ['*'] }), /pushes to \* would stop/);
   assert.match(describeArbiter({ state: 'held', holder: 'b', other_region: 'a' }), /^b holds the arbiter, so a cannot take over/);
   for (const state of ['unusable', 'pending']) assert.match(describeArbiter({ state }), /Pushes can stop/);
+});
+
+test('says which pushes are refused on purpose', () => {
+  const drained = healthyStatus(['a', 'b', 'c']), limited = healthyStatus(['a']);
+  addCondition(drained, 'region_draining', { region: 'a', pushes: 'no', cause: 'draining' });
+  assert.equal(availability(drained), 'Pushes fail in a on purpose, but work in b and c. Pulls work.');
+  limited.conditions.push({ code: 'quota_nearly_full', subject: 'prefix team' });
+  assert.equal(availability(limited), 'Pushes work. Pulls work.');
+  limited.conditions[0].cause = 'quota';
+  assert.equal(availability(limited), 'Pushes work, except to prefix team. Pulls work.');
+});
+
+test('says why a cluster tolerates no failure', () => {
+  assert.equal(describeIntolerance(healthyStatus(['a'])), 'only one region stores images');
+  assert.equal(describeIntolerance(healthyStatus(['a', 'b'])), 'it has fewer than three voters');
+  const status = healthyStatus(['a', 'b', 'c']);
+  status.regions[1].sole_copies = 2;
+  assert.equal(describeIntolerance(status), '2 blobs have only one replica');
+});
+
+test('advises only the policy changes that add a replica', () => {
+  assert.deepEqual(secondReplica({ copies: '1', regions: '*' }), ['copies=2']);
+  assert.deepEqual(secondReplica({ copies: '3', regions: 'b' }), ['regions=b,OTHER_REGION']);
+  assert.deepEqual(secondReplica({ copies: '1', regions: 'b' }), ['copies=2', 'regions=b,OTHER_REGION']);
+  assert.equal(secondReplica({ copies: 'all', regions: 'a,b' }), null);
 });
 
 test('counts no tags at risk for a region that may have unseen pushes', () => {

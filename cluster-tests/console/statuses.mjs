@@ -33,5 +33,5 @@ export function addCondition(status, code, { region, severity = 'failure', pulls
   status.healthy &&= severity !== 'failure';
   if (!cause) return;
   for (const name of Object.keys(status.serving).filter(name => name === (region ?? name))) status.serving[name] = { pulls, pushes, causes: [cause] };
-  if (status.region === (region ?? status.region)) Object.assign(status, { pulls, pushes, writable: pushes !== 'no' || code === 'frozen' });
+  if (status.region === (region ?? status.region)) Object.assign(status, { pulls, pushes, writable: pushes !== 'no' || ['frozen', 'draining'].includes(cause) });
 }

@@ -18,11 +18,15 @@ export const isStale = ({ serving, leader }, name) => serving?.[name]?.causes.so
  * Describes whether pushes and pulls work, by the same rules as `roadstead status`.
  * @param {Status} status
  */
-export function availability({ region = 'this region', writable, pushes, pulls, serving = {}, regions }) {
+export function availability({ region = 'this region', writable, pushes, pulls, serving = {}, regions, conditions = [] }) {
   // A stale node cannot know whether the other regions accept pushes.
-  const listsOthers = !writable && !Object.values(serving).some(({ causes }) => causes.includes('stale'));
+  const listsOthers = (!writable || pushes === 'no') && !Object.values(serving).some(({ causes }) => causes.includes('stale'));
   const accepting = regions.filter(it => listsOthers && serving[it.name]?.pushes === 'yes' && !it.out_of_service).map(it => it.name);
   const elsewhere = accepting.length ? `, but work in ${list(accepting)}` : '';
-  return `${{ yes: 'Pushes work', degraded: 'Some pushes can fail', no: `Pushes fail in ${region}${elsewhere}` }[pushes]}. ${
+  // A freeze or a quota of one prefix does not change `pushes`.
+  const refusing = conditions.filter(({ code, cause }) => code === 'frozen' || cause === 'quota');
+  const exceptions = refusing.length ? `, except to ${list([...new Set(refusing.map(({ subject }) => subject.replace('prefix PREFIX', 'frozen prefixes')))])}` : '';
+  const intent = writable ? ' on purpose' : '';
+  return `${{ yes: `Pushes work${exceptions}`, degraded: 'Some pushes can fail', no: `Pushes fail in ${region}${intent}${elsewhere}` }[pushes]}. ${
     { yes: 'Pulls work', degraded: 'Some pulls fail', no: 'Pulls fail' }[pulls]}.`;
 }

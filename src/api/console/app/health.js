@@ -3,7 +3,7 @@
 import { html } from './vendor/preact-htm.js';
 import { availability } from './attention.js';
 import { clusterLevel, conditionLevel, stopsRequests } from './levels.js';
-import { describeArbiter, describeRegion } from './region-state.js';
+import { describeArbiter, describeIntolerance, describeRegion } from './region-state.js';
 import { LevelTag } from './symbols.js';
 import { withCode } from './ui.js';
 import { bytes, counted, duration, list } from './words.js';
@@ -20,7 +20,7 @@ import { bytes, counted, duration, list } from './words.js';
 function titleOf({ pulls, pushes, healthy, writable }, level) {
   if (level === 'unknown') return 'Cluster status unknown';
   if (pulls === 'no') return 'Pulls are failing';
-  if (!healthy) return writable ? 'Cluster degraded' : 'This region is read-only';
+  if (!healthy) return writable && pushes !== 'no' ? 'Cluster degraded' : 'This region is read-only';
   if (pushes === 'no') return 'Pushes are frozen';
   if (level === 'critical') return 'Cluster healthy, but some requests fail';
   return level === 'warning' ? 'Cluster healthy, with warnings' : 'Cluster healthy';
@@ -36,15 +36,17 @@ function exceptions(status) {
   return affected.length ? `Requests to ${list(affected.map(({ name }) => name))} can fail. ` : '';
 }
 
-/** @param {{ status: Status }} props */
-function Details({ status }) {
+/** @param {{ status: Status, isAdmin?: boolean }} props */
+function Details({ status, isAdmin }) {
   const { regions, leader, failure_tolerance: tolerance, tolerance_caveats: caveats = [], repair } = status;
   const { conditions } = status;
   const leadership = leader ? `leader: ${leader}` : conditions.some(({ code }) => code === 'leader_unknown') ? 'leader unknown' : 'no leader';
+  const reason = describeIntolerance(status);
   const tolerates = tolerance ? `tolerates ${counted(tolerance, 'region failure')}${caveats.length ? `, but ${caveats.join(', and ')}` : ''}`
-    : 'cannot currently tolerate a region failure';
+    : `cannot currently tolerate a region failure${reason && `, because ${reason}`}`;
   const ordered = conditions.toSorted((a, b) => Number(stopsRequests(b)) - Number(stopsRequests(a)));
-  return html`<p><strong>${availability(status)}</strong> ${exceptions(status)}${counted(regions.length, 'region')}, ${leadership}. The cluster ${tolerates}.</p>
+  return html`<p><strong>${availability(status)}</strong> ${exceptions(status)}${counted(regions.length, 'region')}, ${leadership}. The cluster ${tolerates}.
+    ${!tolerance && isAdmin && html`${' '}<a href="#/risk">View the images at risk</a>`}</p>
     ${status.arbiter && html`<p>${describeArbiter(status.arbiter)}</p>`}
     ${ordered.length > 0 && html`<ul class="conditions" aria-label="Conditions">${ordered.map(condition => html`
       <li><${LevelTag} level=${conditionLevel(condition)} /> <span>${withCode(condition.message)}</span></li>`)}</ul>`}
@@ -52,11 +54,11 @@ function Details({ status }) {
       ${' '}${repair.eta_seconds == null ? 'time remaining unknown' : `${duration(repair.eta_seconds)} left`}.</p>`}`;
 }
 
-/** @param {{ status: Status }} props */
-export function Health({ status }) {
+/** @param {{ status: Status, isAdmin?: boolean }} props */
+export function Health({ status, isAdmin }) {
   const level = clusterLevel(status);
   return html`<section class="health verdict level-${level}" aria-label="Health">
     <div class="headline"><h1>${titleOf(status, level)}</h1>${level !== 'ok' && html`<${LevelTag} level=${level} />`}</div>
-    ${status.isOutdated ? html`<p>The console cannot check whether pushes and pulls work.</p>` : html`<${Details} status=${status} />`}
+    ${status.isOutdated ? html`<p>The console cannot check whether pushes and pulls work.</p>` : html`<${Details} status=${status} isAdmin=${isAdmin} />`}
   </section>`;
 }

@@ -19,7 +19,7 @@ import { counted, duration } from './words.js';
 const CAUSES = new Map([
   ['quorum', 'no quorum'], ['log_entry', 'log halted'], ['stalled_disk', 'volume failing'], ['full_disk', 'disk full'],
   ['bucket', 'bucket failing'], ['certificate', 'invalid certificate'], ['address', 'address unreachable'], ['ack', 'too few regions'],
-  ['frozen', 'frozen'],
+  ['frozen', 'frozen'], ['draining', 'draining'],
 ]);
 /** The conditions under which a region may have missed changes, even if they have no effect on requests. */
 const STALE_CODES = ['stale', 'no_updates', 'no_quorum', 'log_halted'];
@@ -107,7 +107,7 @@ function describeFailures({ name, role, nodes }, status) {
  */
 function describeProblems(region, status) {
   const facts = describeFailures(region, status);
-  if (region.state !== 'up') facts.push({ text: region.state, level: 'degraded' });
+  if (region.state !== 'up' && !facts.some(({ text }) => text.endsWith(region.state))) facts.push({ text: region.state, level: 'degraded' });
   if (region.out_of_service) facts.push({ text: facts.length ? region.out_of_service : `up, ${region.out_of_service}`, level: 'warning' });
   const { first_fill: fill } = region;
   if (fill) {
@@ -228,6 +228,28 @@ export function describeArbiter({ state, holder, other_region: other, blocked_pu
   if (state === 'held') return `${holder} holds the arbiter, so ${other ?? 'the other region'} cannot take over.`;
   if (state === 'unused') return 'The arbiter is unused. It needs exactly two voters that have the setting.';
   return `The arbiter is ${state === 'pending' ? 'not ready yet' : state}${holder ? `, and ${holder} held it when it was last read` : ''}. Pushes can stop if a region fails.`;
+}
+
+/**
+ * Returns why a cluster tolerates no failure, if no condition needs to say it.
+ * @param {Status} status
+ */
+export function describeIntolerance({ regions, arbiter }) {
+  const sole = regions.reduce((sum, region) => sum + region.sole_copies, 0);
+  if (regions.filter(({ role }) => role !== 'witness').length < 2) return 'only one region stores images';
+  if (sole) return `${counted(sole, 'blob')} ${sole === 1 ? 'has' : 'have'} only one replica`;
+  return !arbiter && regions.filter(({ role }) => role !== 'learner').length < 3 ? 'it has fewer than three voters' : '';
+}
+
+/**
+ * Returns the policy change that gives a repository a second replica. Returns `null` if its policy already requires one.
+ * @param {{ copies: string, regions: string }} policy The effective values.
+ */
+export function secondReplica({ copies, regions }) {
+  const changes = [];
+  if (copies === '1') changes.push('copies=2');
+  if (regions !== '*' && !regions.includes(',')) changes.push(`regions=${regions},OTHER_REGION`);
+  return changes.length ? changes : null;
 }
 
 /**

@@ -81,7 +81,7 @@ function Regions({ status, events, isAdmin, again }) {
     ['Sole replicas', region => number(region.sole_copies), 'number'],
     ['Version', region => region.version],
   ];
-  return html`<${Health} status=${status} />
+  return html`<${Health} status=${status} isAdmin=${isAdmin} />
     <div class="overview"><${RegionMap} status=${status} rates=${rates} /><${Outlook} status=${status} isAdmin=${isAdmin} /></div>
     <div class="title"><h2>Regions</h2>${isAdmin && html`<${AddRegion} done=${again} />`}</div>
     <${Table} of="Regions" columns=${columns} rows=${status.regions} id=${region => region.name} />

@@ -1,10 +1,10 @@
 // What is lost with a region, and what is being done about it.
 
 import { html, useState } from './vendor/preact-htm.js';
-import { useLive } from './api.js';
+import { named, useLive } from './api.js';
 import { Impact } from './impact.js';
 import { FailoverPaths, InUseAtRisk } from './in-use.js';
-import { describeArbiter, describeTagsAtRisk } from './region-state.js';
+import { describeArbiter, describeTagsAtRisk, secondReplica } from './region-state.js';
 import { Answer, Command } from './ui.js';
 import { bytes, counted, duration, list, sh } from './words.js';
 
@@ -12,14 +12,28 @@ function Repair({ status }) {
   if (!status || status.isOutdated) return null;
   const { repair, under_replicated_blobs: short } = status;
   const unreachable = status.regions.filter(region => region.state === 'unreachable').map(region => region.name);
-  if (!short) return unreachable.length ? html`<p>Any replicas in ${list(unreachable)} are unreachable.</p>` : html`<p>All blobs are fully replicated.</p>`;
+  const sole = status.regions.reduce((sum, region) => sum + region.sole_copies, 0);
+  if (!short && unreachable.length) return html`<p>Any replicas in ${list(unreachable)} are unreachable.</p>`;
+  if (!short && sole) return html`<p>All blobs have the replicas that their policies require, but ${counted(sole, 'blob')} ${sole === 1 ? 'has' : 'have'} only one.</p>`;
+  if (!short) return html`<p>All blobs are fully replicated.</p>`;
   return html`<p>${counted(short, 'blob')} ${short === 1 ? 'is' : 'are'} under-replicated.
     ${repair ? ` Replicating: ${counted(repair.blobs_left, 'blob')}, ${bytes(repair.bytes_left)}, ${
       repair.eta_seconds == null ? 'time remaining unknown' : `${duration(repair.eta_seconds)} left`}.`
       : ' Replication starts when a region can accept the replicas.'}</p>`;
 }
 
-function Loss({ of }) {
+/** Suggests the policy change that gives `repository` a second replica, if its policy is the reason that it has only one. */
+function SecondReplica({ repository }) {
+  const effective = useLive(`/policies/${named(repository)}`, 10000).data?.effective;
+  const changes = effective && secondReplica({ copies: String(effective.copies.value), regions: String(effective.regions.value) });
+  if (!changes) return null;
+  const isRestricted = changes.some(change => change.startsWith('regions='));
+  return html`<${Command} text=${sh`roadstead policy set ${repository} ${changes}`}>${isRestricted
+    ? `The policy of ${repository} allows only one region. If its images may be stored in another one, add that region:`
+    : 'Store two replicas of a repository:'}<//>`;
+}
+
+function Loss({ of, hasSeveralRegions }) {
   const { lose, unpullable_tags: tags, unpullable_in_use: inUse, unavailable = [] } = of;
   const stopsPulls = of.blocked_tag_reads?.length || of.blocked_pulls || Object.values(of.consumers ?? {}).includes('none');
   return html`<section class="health ${of.unknown || tags.length || inUse || stopsPulls || unavailable.length ? 'ill' : 'well'}" role="status">
@@ -33,8 +47,9 @@ function Loss({ of }) {
     ${unavailable.length > 0 && html`<p>Already unavailable: ${unavailable.join(', ')}. Tags that only those regions store are listed under them.</p>`}</section>
     ${tags.length > 0 && html`<h2>Tags at risk in ${lose}</h2>
       <ul class="columns">${tags.map(tag => html`<li><a href="#/image/${tag}">${tag}</a></li>`)}</ul>
-      ${!unavailable.length && html`<${Command} text=${sh`roadstead policy set ${tags[0].split(':')[0]} copies=2`}>Store two replicas of a repository:<//>`}
-      <p class="quiet">To protect a single image, open it and replicate it to another region.</p>`}
+      ${!unavailable.length && hasSeveralRegions && html`<${SecondReplica} repository=${tags[0].split(':')[0]} />`}
+      <p class="quiet">${hasSeveralRegions ? 'To protect a single image, open it and replicate it to another region that its policy allows.'
+        : 'To protect these images, add a region.'}</p>`}
     <${Command} text=${sh`roadstead risk --lose ${lose}`}>CLI equivalent:<//>`;
 }
 
@@ -51,7 +66,7 @@ export default function RiskPage({ status, rest }) {
         <${Impact} when="now" of=${now} /><fieldset class="choice"><legend>Impact of losing a region</legend>${regions.map(region => html`
         <label><input type="radio" name="region" checked=${region === of} onChange=${() => choose(region.lose)} />
           <strong>${region.lose}</strong> <span>${describeTagsAtRisk(region)}</span></label>`)}</fieldset>
-        <${Loss} of=${of} /><${Impact} when="without ${of.lose}" of=${{ ...of, unpullable_tags: [], unpullable_in_use: null }} />
+        <${Loss} of=${of} hasSeveralRegions=${status?.regions.filter(({ role }) => role !== 'witness').length !== 1} /><${Impact} when="without ${of.lose}" of=${{ ...of, unpullable_tags: [], unpullable_in_use: null }} />
         <${InUseAtRisk} region=${of.lose} found=${of.unpullable_in_use} />
         ${stores.map(loss => html`<h2>Shared store of ${loss.regions.join(', ')}</h2><p>${loss.store}</p><${Impact} when="without that store" of=${loss} />`)}
         ${unmet.length > 0 && html`<h2>Under-replicated pushes</h2><p>These pushes were accepted while some regions were unreachable.</p>

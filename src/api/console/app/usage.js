@@ -7,6 +7,7 @@ import { Answer, Bar, Command, Table, Time } from './ui.js';
 import { bytes, counted, number, short } from './words.js';
 
 const WIDE = 640, HIGH = 160;
+const QUOTA_WARNING_PERCENT = 85;
 
 /// What there is now, by when it was pushed.
 function Growth({ prefix }) {
@@ -26,6 +27,12 @@ function Growth({ prefix }) {
     }}<//>`;
 }
 
+/** Marks the usage of a quota from the share at which the status warns, and says what a full quota refuses. */
+function Quota({ used, limit, refused, children }) {
+  const level = used >= limit ? 'critical' : used * 100 >= limit * QUOTA_WARNING_PERCENT ? 'warning' : 'ok';
+  return html`<span class="quota level-${level}">${children}${level === 'critical' && html`, <strong>${refused} are refused</strong>`}</span>`;
+}
+
 function Prefixes() {
   const live = useLive('/usage', 10000);
   const [selected, setShown] = useState();
@@ -35,9 +42,11 @@ function Prefixes() {
     ['Prefix', row => html`<button type="button" class="link" aria-pressed=${row.prefix === shown}
       onClick=${() => setShown(row.prefix)}>${row.prefix}</button>`],
     ['Size', row => bytes(row.bytes), 'number'],
-    ['Quota used', row => row.quota_bytes ? html`<${Bar} part=${row.bytes} of=${row.quota_bytes} what="Quota used by ${row.prefix}" />
-      ${' '}${Math.round(row.bytes / row.quota_bytes * 100)} % of ${bytes(row.quota_bytes)}` : '–'],
-    ['Tags', row => row.quota_tags ? `${number(row.tags)} of ${number(row.quota_tags)}` : number(row.tags), 'number'],
+    ['Quota used', row => row.quota_bytes ? html`<${Quota} used=${row.bytes} limit=${row.quota_bytes} refused="new layers">
+      <${Bar} part=${row.bytes} of=${row.quota_bytes} what="Quota used by ${row.prefix}" />
+      ${' '}${Math.floor(row.bytes * 100 / row.quota_bytes)} % of ${bytes(row.quota_bytes)}<//>` : '–'],
+    ['Tags', row => row.quota_tags ? html`<${Quota} used=${row.tags} limit=${row.quota_tags} refused="new tags">
+      ${number(row.tags)} of ${number(row.quota_tags)}<//>` : number(row.tags), 'number'],
   ];
   return html`<${Answer} of=${live} what="usage">${told => html`
     ${told.is_counting && html`<p role="status">Content stored before the last upgrade is still being counted.</p>`}
