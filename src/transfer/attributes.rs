@@ -66,10 +66,11 @@ impl AttributeFilter {
             return Ok((has_platform || self.platforms.is_empty())
                 && self.has_labels(&[&manifest, &config]));
         }
-        for child in children_of(&manifest, &self.platforms) {
-            if self.has_labels(&[&manifest]) {
-                return Ok(true);
-            }
+        let children = children_of(&manifest, &self.platforms);
+        if (self.platforms.is_empty() || !children.is_empty()) && self.has_labels(&[&manifest]) {
+            return Ok(true);
+        }
+        for child in children {
             let image = match source.manifest(repository, &child).await {
                 Err(error) if error.is_not_found() => continue,
                 found => found?.bytes,

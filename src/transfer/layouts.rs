@@ -245,7 +245,8 @@ impl Layouts {
             let Ok(manifest) = Manifest::parse(None, &bytes) else {
                 continue;
             };
-            let children = manifest.children.iter().map(|child| child.digest.clone());
+            let children = manifest.children.iter().filter(|child| child.is_manifest());
+            let children = children.map(|child| child.digest.clone());
             pending.extend(children.filter(|child| seen.insert(child.clone())));
             let parts = manifest.children.iter().chain(&manifest.blobs);
             graph.parts.extend(parts.map(|part| part.digest.clone()));

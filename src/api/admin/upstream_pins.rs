@@ -68,12 +68,6 @@ pub async fn resolve(api: &Api, pin: &Pinned, deadline: Instant) -> Result<Vec<D
         }
     }
     let mut digests = children_of(&stored.bytes, &pin.platforms);
-    digests.retain(|digest| {
-        manifest
-            .children
-            .iter()
-            .any(|child| child.is_manifest() && child.digest == *digest)
-    });
     if digests.is_empty() {
         digests.push(stored.digest);
     }

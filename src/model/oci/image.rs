@@ -9,6 +9,7 @@ use std::str::FromStr;
 use serde::Deserialize;
 
 use crate::model::oci::digest::Digest;
+use crate::model::oci::manifest::is_manifest_type;
 use crate::model::oci::name::{Reference, RepositoryName};
 use crate::model::timestamp;
 
@@ -117,11 +118,9 @@ struct RawDescriptor {
 }
 
 impl RawDescriptor {
-    /// Returns whether this is a manifest or index that names no platform.
+    /// Returns whether the descriptor names no platform.
     fn is_generic(&self) -> bool {
-        let is_manifest =
-            |it: &String| it.is_empty() || it.contains(".manifest.") || it.contains(".index.");
-        self.platform.is_none() && self.media_type.as_ref().is_none_or(is_manifest)
+        self.platform.is_none()
     }
 }
 
@@ -162,9 +161,12 @@ pub fn platforms(manifest: &[u8]) -> Platforms {
     Platforms::Listed(listed)
 }
 
+/// Returns the entries of `index` that are manifests. A build cache lists its layers there too.
 fn child_descriptors(index: &[u8]) -> Vec<RawDescriptor> {
     let raw = serde_json::from_slice::<RawManifest>(index).ok();
-    raw.and_then(|raw| raw.manifests).unwrap_or_default()
+    let mut entries = raw.and_then(|raw| raw.manifests).unwrap_or_default();
+    entries.retain(|entry| entry.media_type.as_deref().is_none_or(is_manifest_type));
+    entries
 }
 
 /// Returns the spelling of a platform that containerd compares, such as `linux/arm64` for
@@ -320,6 +322,30 @@ mod tests {
         assert_eq!(wanted(&[]), [digest(1), digest(2), digest(3)]);
         assert_eq!(wanted(&["linux/arm64"]), [digest(1)]);
         assert_eq!(wanted(&["linux/arm", "linux/amd64"]), [digest(2)]);
+    }
+
+    #[test]
+    fn layers_and_cache_configs_are_not_children() {
+        let digest = |n: u8| Digest::of(crate::model::oci::Algorithm::Sha256, &[n]);
+        let entry = |n: u8, media_type: &str| {
+            let platform = serde_json::json!({"os": "linux", "architecture": "amd64"});
+            serde_json::json!({"digest": digest(n).to_string(), "mediaType": media_type, "platform": platform})
+        };
+        let index = serde_json::json!({"manifests": [
+            entry(1, "application/vnd.oci.image.layer.v1.tar+gzip"),
+            entry(2, "application/vnd.docker.image.rootfs.diff.tar.gzip"),
+            entry(3, "application/vnd.buildkit.cacheconfig.v0"),
+            entry(4, "application/vnd.docker.distribution.manifest.v2+json"),
+            entry(5, "application/vnd.oci.image.index.v1+json"),
+        ]});
+        let index = index.to_string().into_bytes();
+        let manifests = [digest(4), digest(5)];
+        assert_eq!(children_of(&index, &[]), manifests);
+        assert_eq!(children_of(&index, &["linux/amd64".to_owned()]), manifests);
+        assert_eq!(
+            children_for_present_platforms(&index, &index, |_| true),
+            manifests
+        );
     }
 
     #[test]

@@ -245,7 +245,7 @@ impl UpstreamCache {
     ) -> Result<u64, Error> {
         let mut manifest = parse(origin, fetched)?;
         if manifest.is_index {
-            let Some(first) = manifest.children.first() else {
+            let Some(first) = manifest.children.iter().find(|child| child.is_manifest()) else {
                 return Ok(0);
             };
             manifest = parse(origin, &origin.manifest(&first.digest.to_string()).await?)?;

@@ -21,6 +21,13 @@ impl pb::ManifestRecord {
             .collect()
     }
 
+    /// Returns the entries of an index that are manifests, and not layers of a build cache.
+    pub(crate) fn child_manifests(&self) -> impl Iterator<Item = &String> {
+        self.children
+            .iter()
+            .filter(|child| self.blobs.iter().all(|blob| blob.digest != **child))
+    }
+
     /// Returns the digest and size of each blob.
     pub(crate) fn blob_digests(&self) -> io::Result<Vec<(Digest, u64)>> {
         self.blobs

@@ -81,7 +81,7 @@ async fn show(
     let image = ImageDetails {
         is_blocked: block.is_some(),
         block,
-        children: record.map(|record| record.children),
+        children: record.map(|record| record.child_manifests().cloned().collect()),
     };
     Ok(Json(SyncResponse { state, image }))
 }

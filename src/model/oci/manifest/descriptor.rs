@@ -8,7 +8,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 
 use crate::model::oci::digest::{Digest, has_unsupported_algorithm};
-use crate::model::oci::manifest::media_type::{FOREIGN_LAYERS, FOREIGN_SUFFIXES, OCI_INDEX};
+use crate::model::oci::manifest::media_type::{FOREIGN_LAYERS, FOREIGN_SUFFIXES, is_manifest_type};
 use crate::model::oci::manifest::strict::{ManifestInvalid, Text, check_field_names, invalid};
 
 /// The maximum length of a descriptor list. It exceeds any real image and bounds a push's cost.
@@ -38,11 +38,9 @@ pub struct Descriptor {
 }
 
 impl Descriptor {
-    /// Returns whether the media type denotes a manifest. This includes types that the registry
-    /// does not accept, because an index may still reference them.
+    /// Returns whether the media type denotes a manifest.
     pub(crate) fn is_manifest(&self) -> bool {
-        let media_type = self.media_type.as_str();
-        media_type.is_empty() || media_type == OCI_INDEX || media_type.contains(".manifest.")
+        is_manifest_type(&self.media_type)
     }
 
     /// Returns whether this is a non-distributable layer, which clients may omit from a push.

@@ -12,3 +12,10 @@ pub const FOREIGN_LAYERS: [&str; 2] = [
 
 /// The compression suffixes that may follow one of [`FOREIGN_LAYERS`].
 pub const FOREIGN_SUFFIXES: [&str; 4] = ["", "+gzip", "+zstd", ".gzip"];
+
+/// Returns whether the media type of an index's entry denotes a manifest, and not a blob such as a
+/// layer of a build cache. This includes types that the registry does not accept, because an index
+/// may still reference them.
+pub(crate) fn is_manifest_type(media_type: &str) -> bool {
+    media_type.is_empty() || media_type == OCI_INDEX || media_type.contains(".manifest.")
+}

@@ -14,5 +14,6 @@ mod tests;
 
 pub use descriptor::Descriptor;
 pub(crate) use kind::{ARCHIVE_HEADER_LEN, Inspection, Kind, has_rootfs, is_archive};
+pub(crate) use media_type::is_manifest_type;
 pub use media_type::{OCI_IMAGE, OCI_INDEX};
 pub use parse::Manifest;

@@ -253,10 +253,7 @@ impl View {
                 state.absent_platforms.extend(platforms);
             }
             let children = record
-                .children
-                .iter()
-                .filter(|child| record.blobs.iter().all(|blob| blob.digest != **child));
-            let children = children
+                .child_manifests()
                 .flat_map(|child| child.parse())
                 .map(|child| (child, is_referrer));
             let referrers = self.referrer_digests(repository, &digest, None, MAX_MANIFESTS)?;
