@@ -4,6 +4,7 @@
 //! `cli/kubernetes/` parses their arguments, and gives them a [`connector::Connector`].
 
 pub mod connector;
+pub mod containerd;
 pub mod credential_provider;
 pub mod failover;
 pub mod host;

@@ -8,8 +8,7 @@ use std::io::{self, Write};
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
 
-use serde::{Deserialize, Serialize};
-use toml::de::{DeTable, DeValue};
+use toml::de::DeTable;
 
 use crate::agent::host::Host;
 use crate::agent::hosts_file::{AUTHORIZATION_KEY, HostsFile};
@@ -55,7 +54,7 @@ fn is_own(dir: &Path) -> io::Result<Option<bool>> {
 pub fn installed_authorization(dir: &Path) -> Option<String> {
     let text = fs::read_to_string(dir.join(HOSTS_FILE)).ok()?;
     let mut lines = text.strip_prefix(MARKER)?.lines();
-    lines.find_map(|line| strings_of(line, AUTHORIZATION_KEY).pop())
+    lines.find_map(|line| string_of(line, AUTHORIZATION_KEY))
 }
 
 /// The content of the `hosts.toml` files.
@@ -130,128 +129,20 @@ pub fn remove_unlisted(root: &Path, hosts: &[Host]) -> io::Result<()> {
     Ok(())
 }
 
-/// What containerd's configuration files say about the directory of the `hosts.toml` files.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Serialize, Deserialize)]
-pub enum RuntimeConfig {
-    NamesDirectory,
-    /// `config_path` names only other directories.
-    NamesAnother,
-    /// No `config_path` is set.
-    NamesNone,
-    /// The configuration is not beside the directory, or imports files from elsewhere.
-    #[default]
-    Hidden,
-    /// The installer has failed, so the configuration makes no difference.
-    NotInstalled,
-}
-
-/// Returns the string, or the list of strings, that a TOML `text` has for a top-level `key`.
-fn strings_of(text: &str, key: &str) -> Vec<String> {
-    let Ok(table) = DeTable::parse(text) else {
-        return Vec::new();
-    };
-    let found = table
+/// Returns the string that a TOML `text` has for a top-level `key`.
+fn string_of(text: &str, key: &str) -> Option<String> {
+    let table = DeTable::parse(text).ok()?;
+    let (_, value) = table
         .get_ref()
         .iter()
-        .find(|(name, _)| name.get_ref() == key);
-    let values = match found.map(|(_, value)| value.get_ref()) {
-        Some(DeValue::Array(items)) => items.iter().map(|it| it.get_ref()).collect(),
-        value => Vec::from_iter(value),
-    };
-    let strings = values.into_iter().filter_map(DeValue::as_str);
-    strings.map(str::to_owned).collect()
+        .find(|(name, _)| name.get_ref() == key)?;
+    value.get_ref().as_str().map(str::to_owned)
 }
 
-impl RuntimeConfig {
-    /// Reads the configuration beside `root`.
-    pub fn beside(root: &Path) -> RuntimeConfig {
-        let Ok(mut text) = fs::read_to_string(root.with_file_name("config.toml")) else {
-            return RuntimeConfig::Hidden;
-        };
-        let imports = strings_of(&text, "imports");
-        let is_visible = |import: &String| {
-            Path::new(import)
-                .parent()
-                .is_some_and(|it| it.ends_with("conf.d"))
-        };
-        let imported = fs::read_dir(root.with_file_name("conf.d"))
-            .into_iter()
-            .flatten()
-            .flatten();
-        for entry in imported.filter(|_| imports.iter().any(is_visible)) {
-            text += &format!("\n{}", fs::read_to_string(entry.path()).unwrap_or_default());
-        }
-        let values = Vec::from_iter(
-            text.lines()
-                .flat_map(|line| strings_of(line, "config_path")),
-        );
-        let paths = Vec::from_iter(
-            values
-                .iter()
-                .flat_map(|it| it.split(':'))
-                .filter(|it| !it.is_empty()),
-        );
-        if paths.iter().any(|path| Path::new(path) == root) {
-            RuntimeConfig::NamesDirectory
-        } else if !imports.iter().all(is_visible) {
-            RuntimeConfig::Hidden
-        } else if paths.is_empty() {
-            RuntimeConfig::NamesNone
-        } else {
-            RuntimeConfig::NamesAnother
-        }
-    }
-}
-
-/// Describes why the files in `root` may have no effect, or hide another file.
-pub fn warnings(root: &Path) -> Vec<String> {
-    let (mut warnings, name) = (Vec::new(), root.display());
-    if RuntimeConfig::beside(root) != RuntimeConfig::NamesDirectory {
-        warnings.push(format!(
-            "no config.toml beside {name} sets config_path to it, so the files may have no \
-             effect; check `containerd config dump`"
-        ));
-    }
-    if root.join("_default").join(HOSTS_FILE).exists() {
-        warnings.push(format!(
-            "{name}/_default/{HOSTS_FILE}, such as a peer mirror's, no longer applies to these \
-             hosts"
-        ));
-    }
-    warnings
-}
-
-#[test]
-fn only_a_setting_that_containerd_loads_names_the_directory() {
-    let dir = tempfile::tempdir().unwrap();
-    let root = dir.path().join("certs.d");
-    assert_eq!(RuntimeConfig::beside(&root), RuntimeConfig::Hidden);
-    let setting = format!(
-        "[registry]\n  config_path = '/other:{}' # ours",
-        root.display()
-    );
-    replace(&dir.path().join("conf.d/a.toml"), setting.as_bytes(), 0o644).unwrap();
-    for (config, expected) in [
-        (setting.clone(), RuntimeConfig::NamesDirectory),
-        (
-            setting.replace("config_path", "# config_path"),
-            RuntimeConfig::NamesNone,
-        ),
-        ("config_path = \"\"".to_owned(), RuntimeConfig::NamesNone),
-        (
-            "config_path = \"/other\"".to_owned(),
-            RuntimeConfig::NamesAnother,
-        ),
-        (
-            "imports = [\"/etc/containerd/conf.d/*.toml\"]".to_owned(),
-            RuntimeConfig::NamesDirectory,
-        ),
-        (
-            "imports = [\"/run/*.toml\"]".to_owned(),
-            RuntimeConfig::Hidden,
-        ),
-    ] {
-        fs::write(dir.path().join("config.toml"), &config).unwrap();
-        assert_eq!(RuntimeConfig::beside(&root), expected, "{config}");
-    }
+/// Returns a warning if the files in `root` hide the file for all hosts.
+pub fn default_file_warning(root: &Path) -> Option<String> {
+    let file = root.join("_default").join(HOSTS_FILE);
+    let name = file.display();
+    file.exists()
+        .then(|| format!("{name}, such as a peer mirror's, no longer applies to these hosts"))
 }

@@ -7,8 +7,8 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde::{Deserialize, Serialize};
 
-use crate::agent::node_files::RuntimeConfig;
-use crate::model::node_survey::{CLIENT_HEADER, NodeLogin};
+use crate::agent::containerd::{Release, RuntimeConfig};
+use crate::model::node_survey::{CLIENT_HEADER, Files, NodeLogin};
 use crate::net::probe::{self, Identity, ProbeFailure};
 use crate::util::http_client::describe_error;
 
@@ -18,6 +18,8 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 #[serde(default)]
 pub struct Observation {
     pub config: RuntimeConfig,
+    /// Whether each release of containerd would read the files. Installers of 0.8.0 leave it out.
+    pub releases: BTreeMap<Release, Files>,
     /// The address that each server sees from the node. `None` stands for a trusted proxy.
     pub sources: BTreeMap<String, Option<IpAddr>>,
     /// The servers to which the node cannot connect.

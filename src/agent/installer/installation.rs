@@ -3,10 +3,13 @@
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use crate::agent::containerd::Inspection;
 use crate::agent::credential_provider::PROVIDER_NAME;
 use crate::agent::host::Host;
 use crate::agent::installer::node_token::NodeToken;
-use crate::agent::node_files::{Routes, installed_authorization, remove_unlisted, replace};
+use crate::agent::node_files::{
+    Routes, default_file_warning, installed_authorization, remove_unlisted, replace,
+};
 use crate::client::Failure;
 use crate::util::input_file;
 
@@ -84,6 +87,20 @@ impl Installation {
         }
     }
 
+    /// Checks whether containerd would read the files.
+    pub(super) fn inspect(&self) -> Inspection {
+        let root = self.hosts_dir.as_deref();
+        root.map(|root| Inspection::of(root, &self.hosts))
+            .unwrap_or_default()
+    }
+
+    /// Describes why the files may have no effect, or hide another file.
+    pub(super) fn warnings(&self) -> Vec<String> {
+        let mut warnings = self.inspect().warnings();
+        warnings.extend(self.hosts_dir.as_deref().and_then(default_file_warning));
+        warnings
+    }
+
     /// Returns the keeper of the node's token, if `--log-in` needs one.
     pub(super) fn node_token(&self) -> Option<NodeToken> {
         let root = self
@@ -144,7 +161,6 @@ impl Installation {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::agent::node_files::warnings;
 
     #[test]
     fn writes_regions_in_order_and_leaves_other_files_alone() {
@@ -271,14 +287,17 @@ mod tests {
             ("bin/roadstead", String::new(), 1),
             (
                 "config.toml",
-                format!("  config_path = {:?}", file("certs.d")),
+                format!(
+                    "version = 3\nimports = []\n[plugins.'io.containerd.cri.v1.images'.registry]\nconfig_path = {:?}",
+                    file("certs.d")
+                ),
                 0,
             ),
             ("certs.d/_default/hosts.toml", String::new(), 1),
         ] {
             replace(&file(path), text.as_bytes(), 0o644).unwrap();
             assert_eq!(
-                (warnings(&file("certs.d")).len(), installed()),
+                (installation.warnings().len(), installed()),
                 (count, [true; 3])
             );
         }

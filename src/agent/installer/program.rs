@@ -8,11 +8,12 @@ use tokio::sync::Notify;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::agent::connector::Connector;
+use crate::agent::containerd::RuntimeConfig;
 use crate::agent::failover::{Failover, PROBE_INTERVAL};
 use crate::agent::installer::installation::Installation;
 use crate::agent::installer::node_token::NodeToken;
 use crate::agent::kubernetes::lease::Lease;
-use crate::agent::node_files::{Routes, RuntimeConfig, warnings};
+use crate::agent::node_files::Routes;
 use crate::agent::observation::Observation;
 use crate::client::{Failure, eprint, print};
 use crate::util::input_file;
@@ -47,13 +48,6 @@ pub async fn install(
 ) -> Result<(), Failure> {
     let mut terminate = terminate_signal()?;
     installation.check_log_in(&connector.servers()?)?;
-    for warning in installation
-        .hosts_dir
-        .iter()
-        .flat_map(|root| warnings(root))
-    {
-        eprint(&format!("warning: {warning}\n"));
-    }
     // The observations and the token have loops of their own, so that a slow API server cannot delay
     // a failover.
     let lease = Lease::own();
@@ -114,9 +108,9 @@ async fn keep_observing(
     let mut published: Option<(Observation, Instant)> = None;
     loop {
         if let (Ok(http), Ok(servers)) = (connector.runtime_http(), connector.servers()) {
-            let config = installation.hosts_dir.as_deref().map(RuntimeConfig::beside);
-            let mut observation =
-                Observation::make(config.unwrap_or_default(), &http, &servers).await;
+            let inspection = installation.inspect();
+            let mut observation = Observation::make(inspection.summary(), &http, &servers).await;
+            observation.releases = inspection.releases();
             observation.login = token.and_then(NodeToken::state);
             let is_current = |(last, at): &(Observation, Instant)| {
                 *last == observation && at.elapsed() < REPUBLISH_INTERVAL
@@ -144,10 +138,15 @@ async fn keep_installed(
         input_file::read(path).map_err(|error| Failure::file("read", path, &error))
     };
     let (mut http, mut restore_at, mut written) = (None, Instant::now(), None);
+    let mut warnings = Vec::new();
     loop {
         let (started, previous) = (Instant::now(), failover.order());
         let is_due = started >= restore_at;
         if is_due {
+            let earlier = std::mem::replace(&mut warnings, installation.warnings());
+            for warning in warnings.iter().filter(|text| !earlier.contains(text)) {
+                eprint(&format!("warning: {warning}\n"));
+            }
             // The CA may have been rotated.
             http = is_probing.then(|| connector.unpooled_http()).transpose()?;
             restore_at = started + RESTORE_INTERVAL;

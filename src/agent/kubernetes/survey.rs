@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 
+use crate::agent::containerd::{Release, RuntimeConfig};
 use crate::agent::kubernetes::running::items;
-use crate::agent::node_files::RuntimeConfig;
 use crate::agent::observation::Observation;
 use crate::model::node_survey::{Files, NodeCounts, NodeLogin, NodeSurvey};
 use crate::util::clock::wall_ms;
@@ -77,7 +77,7 @@ impl Inventory {
             let observation = observations.remove(&pod.name).filter(|_| pod.is_ready);
             let runtime = self.runtimes.get(&pod.node).map_or("", String::as_str);
             let files = match &observation {
-                Some(it) => judge(it.config, runtime),
+                Some(it) => judge(it, runtime),
                 // An installer exits if it cannot write a file.
                 None if pod.has_restarted && !pod.is_ready => Files::Unread,
                 None => Files::Unknown,
@@ -94,15 +94,22 @@ impl Inventory {
     }
 }
 
-/// Returns whether a `runtime` with this configuration reads the files.
-fn judge(config: RuntimeConfig, runtime: &str) -> Files {
+/// Returns whether a `runtime` with the observed configuration reads the files.
+fn judge(observation: &Observation, runtime: &str) -> Files {
     let version = runtime.strip_prefix("containerd://");
-    match config {
+    let release = version.and_then(Release::of);
+    let releases = &observation.releases;
+    if let Some(release) = release.filter(|_| !releases.is_empty()) {
+        return releases.get(&release).copied().unwrap_or(Files::Unknown);
+    }
+    match observation.config {
         _ if version.is_none() && !runtime.is_empty() => Files::Unread,
+        // An installer of 0.8.0 also accepts a list of directories, which these releases can ignore.
+        RuntimeConfig::NamesDirectory if release >= Some(Release::V2_1) => Files::Unknown,
         RuntimeConfig::NamesDirectory => Files::Read,
         RuntimeConfig::NamesAnother | RuntimeConfig::NotInstalled => Files::Unread,
         // Later versions may have a default, depending on their other settings.
-        RuntimeConfig::NamesNone if version.is_some_and(|it| it.starts_with("1.")) => Files::Unread,
+        RuntimeConfig::NamesNone if release == Some(Release::V1) => Files::Unread,
         RuntimeConfig::NamesNone | RuntimeConfig::Hidden => Files::Unknown,
     }
 }
@@ -203,6 +210,25 @@ mod tests {
 
     use super::*;
     use RuntimeConfig::{Hidden, NamesAnother, NamesDirectory, NamesNone, NotInstalled};
+
+    #[test]
+    fn the_version_of_the_node_selects_the_result() {
+        let current = json!({"config": "Hidden", "releases": {"V2_0": "read", "V2_1": "unknown", "V2_3": "read"}});
+        let previous = json!({"config": "NamesDirectory"});
+        for (observation, runtime, expected) in [
+            (&current, "containerd://2.0.15", Files::Read),
+            (&current, "containerd://2.1.4", Files::Unknown),
+            (&current, "containerd://2.4.4", Files::Read),
+            (&current, "containerd://1.7.0", Files::Unknown),
+            (&current, "", Files::Unknown),
+            (&current, "cri-o://2.0.0", Files::Unread),
+            (&previous, "containerd://2.0.15", Files::Read),
+            (&previous, "containerd://2.1.4", Files::Unknown),
+        ] {
+            let observation: Observation = serde_json::from_value(observation.clone()).unwrap();
+            assert_eq!(judge(&observation, runtime), expected, "{runtime}");
+        }
+    }
 
     #[test]
     fn a_node_reads_the_files_only_if_its_installer_has_observed_that() {
@@ -307,7 +333,7 @@ mod tests {
                         config,
                         sources,
                         unreachable,
-                        login: None,
+                        ..Observation::default()
                     },
                 )
             }));

@@ -9,11 +9,11 @@ use reqwest::Method;
 use serde_json::Value;
 
 use crate::agent::connector::Connector;
+use crate::agent::containerd::RuntimeConfig;
 use crate::agent::kubernetes::api_server::ApiServer;
 use crate::agent::kubernetes::lease;
 use crate::agent::kubernetes::listing::{Listing, PULL_SECRET};
 use crate::agent::kubernetes::survey::Nodes;
-use crate::agent::node_files::RuntimeConfig;
 use crate::agent::observation::Observation;
 use crate::agent::paths::STEP_TIMEOUT;
 use crate::auth::{CI_USERNAME, unverified_claims};

@@ -18,8 +18,9 @@ const MAX_CANDIDATES: usize = 100;
 const MAX_FETCHED_BYTES: u64 = 1 << 20;
 pub(super) const UNREAD_FILES: &str = "some nodes do not read the installed hosts.toml; check that the agent's \
     DaemonSet runs on them, and see its logs, which name a wrong config_path or a file in the way";
-pub(super) const UNKNOWN_FILES: &str = "it is unknown whether all nodes read the installed hosts.toml; see the \
-    logs of the agent's DaemonSet, or declare that they do with nodes.externalFailover";
+pub(super) const UNKNOWN_FILES: &str = "it is unknown whether all nodes read the installed hosts.toml; set \
+    containerd's config_path to only nodes.hostsDir, see the logs of the agent's DaemonSet for other \
+    causes, or declare that they do with nodes.externalFailover";
 
 /// Chooses one of `images` for each region. Prefers a private image, which tests the login, and a
 /// large blob that the region stores, which tests a redirect to its bucket.
