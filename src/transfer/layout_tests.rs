@@ -130,6 +130,21 @@ async fn lists_untagged_image_by_digest() {
 }
 
 #[tokio::test]
+async fn the_only_image_of_an_archive_keeps_its_name_by_digest() {
+    let fixture = Fixture::new();
+    let image = fixture.image("a", None);
+    let name = format!("old.example.com/vendor/db@{}", digest(&image));
+    let entry =
+        json!({"digest": image["digest"], "annotations": {"io.containerd.image.name": name}});
+    fixture.write("index.json", json!({"manifests": [entry]}));
+    let source = fixture.archive().await.unwrap();
+    assert_eq!(
+        images(&source).await,
+        [format!("vendor/db:{}", digest(&image))]
+    );
+}
+
+#[tokio::test]
 async fn lists_every_image_in_archive() {
     let fixture = Fixture::new();
     let (a, b) = (fixture.image("a", None), fixture.image("b", None));

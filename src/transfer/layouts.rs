@@ -279,10 +279,11 @@ impl Layouts {
         let referrers: Vec<Digest> = shared
             .filter(|digest| graph.referrers.contains(digest))
             .collect();
-        // If the root layout has a single image and that image is untagged, its repository name
+        // If the root layout has a single image and that image has no name, its repository name
         // comes from the command line and its tag defaults to `latest`.
-        if let ("", [only @ Entry { tag: None, .. }]) = (dir, &mut entries[..]) {
-            only.repository.clear();
+        if let ("", [only @ Entry { tag: None, .. }]) = (dir, &mut entries[..])
+            && only.repository.is_empty()
+        {
             only.tag = Some("latest".to_owned());
         }
         for Entry {
