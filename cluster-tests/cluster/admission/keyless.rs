@@ -213,3 +213,40 @@ async fn only_a_signature_with_the_signers_identity_marks_its_root_as_outdated()
         admin.json("/api/v1/signers").await.unwrap()["newest_authority_ms"]["release"].is_u64()
     );
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_root_needs_no_urls_and_one_that_has_ended_gets_a_warning() {
+    let cluster = Cluster::start(1).await;
+    let admin = cluster.client(0);
+    put_policy(&admin, "team", json!({"unsigned": "refuse"})).await;
+    push_signed(&admin, "team/app", &artifact("image"), &artifact("bundle")).await;
+    let has_warning = async |root: &Value| {
+        let mut settings = signer();
+        settings["trusted_root"] = json!(root.to_string());
+        let response = expect_ok(call(&admin, Method::PUT, PATH, &settings).await);
+        response.to_string().contains("authorities have ended")
+    };
+    let mut root: Value = serde_json::from_str(fixture("root").as_str().unwrap()).unwrap();
+    for (list, field) in [
+        ("certificateAuthorities", "uri"),
+        ("timestampAuthorities", "uri"),
+        ("tlogs", "baseUrl"),
+        ("ctlogs", "baseUrl"),
+    ] {
+        root[list][0]
+            .as_object_mut()
+            .unwrap()
+            .remove(field)
+            .unwrap();
+    }
+    assert!(!has_warning(&root).await);
+    expect(&admin, "team/app", "").await;
+
+    let current = root["certificateAuthorities"][0].clone();
+    let mut ended = current.clone();
+    ended["validFor"] = json!({"start": "2020-06-01T00:00:00Z", "end": "2021-01-01T00:00:00Z"});
+    root["certificateAuthorities"] = json!([current, ended]);
+    assert!(!has_warning(&root).await);
+    root["certificateAuthorities"] = json!([ended]);
+    assert!(has_warning(&root).await);
+}

@@ -74,20 +74,34 @@ pub(crate) struct KeylessSigner {
 impl KeylessSigner {
     /// Returns the start of the newest certificate authority in the roots, and its end if it has one, in Unix milliseconds.
     pub fn newest_authority(&self) -> Option<(u64, Option<u64>)> {
+        let periods = self.authority_periods().into_iter();
+        periods.filter_map(|(start, end)| Some((start?, end))).max()
+    }
+
+    /// Returns whether every certificate authority in the roots has ended, so that no new signature is valid.
+    pub(crate) fn has_only_ended_authorities(&self, now_ms: u64) -> bool {
+        let periods = self.authority_periods();
+        periods
+            .iter()
+            .all(|(_, end)| end.is_some_and(|end| end <= now_ms))
+    }
+
+    /// Returns the start and the end of each certificate authority, in Unix milliseconds.
+    fn authority_periods(&self) -> Vec<(Option<u64>, Option<u64>)> {
         let time_ms = |text: &Value| Some(timestamp::parse(text.as_str()?)? / 1000 * 1000);
         let roots = serde_json::Deserializer::from_slice(&self.roots).into_iter::<Value>();
-        roots
-            .map_while(Result::ok)
-            .filter_map(|root| {
-                let periods = root["certificateAuthorities"]
-                    .as_array()?
-                    .iter()
-                    .map(|it| &it["validFor"]);
-                periods
-                    .filter_map(|it| Some((time_ms(&it["start"])?, time_ms(&it["end"]))))
-                    .max()
-            })
-            .max()
+        let mut periods = Vec::new();
+        for root in roots.map_while(Result::ok) {
+            for authority in root["certificateAuthorities"]
+                .as_array()
+                .into_iter()
+                .flatten()
+            {
+                let period = &authority["validFor"];
+                periods.push((time_ms(&period["start"]), time_ms(&period["end"])));
+            }
+        }
+        periods
     }
 }
 

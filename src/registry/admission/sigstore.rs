@@ -79,13 +79,34 @@ impl From<Error> for Fault {
     }
 }
 
+/// Adds the URLs that protobuf's JSON encoding omits when they are empty, and that the library
+/// requires. They are stored with the root, so nodes of earlier releases can parse it too.
+fn add_omitted_urls(root: &mut Value) {
+    for (list, field) in [
+        ("certificateAuthorities", "uri"),
+        ("tlogs", "baseUrl"),
+        ("ctlogs", "baseUrl"),
+    ] {
+        let services = root.get_mut(list).and_then(Value::as_array_mut);
+        for service in services
+            .into_iter()
+            .flatten()
+            .filter_map(Value::as_object_mut)
+        {
+            service.entry(field).or_insert(Value::from(""));
+        }
+    }
+}
+
 /// Validates a file with one or more trusted roots, and returns them as one line each.
 pub(crate) fn normalize_roots(text: &str) -> anyhow::Result<String> {
     // An API client may send the content of the file as it is.
     let text = input_file::decode(text.as_bytes())?;
     let mut lines = Vec::new();
     for value in serde_json::Deserializer::from_slice(&text).into_iter::<Value>() {
-        let line = value?.to_string();
+        let mut value = value?;
+        add_omitted_urls(&mut value);
+        let line = value.to_string();
         let root = TrustedRoot::from_json(&line)?;
         Verifier::new(&root)?;
         anyhow::ensure!(

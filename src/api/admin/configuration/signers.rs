@@ -15,6 +15,8 @@ use crate::state::{View, keys};
 
 pub(crate) const MAX_ROOT_BYTES: usize = 128 << 10;
 const MAX_FIELD_BYTES: usize = 500;
+const ENDED_AUTHORITIES: &str = "trusted_root: all of its certificate authorities have ended, so every \
+    new signature is rejected; use a current trusted root";
 /// Identities and repositories that only a pattern without an owner matches.
 const STRANGERS: [&str; 3] = ["~@~", "https://github.com/~/~", "https://gitlab.com/~/~"];
 
@@ -148,14 +150,15 @@ impl Kind for SignerSpec {
                 roots: roots.clone(),
             }),
         });
-        Ok((
-            KeylessSigner {
-                name,
-                rules,
-                roots: roots.into(),
-            },
-            vec![step],
-        ))
+        let signer = KeylessSigner {
+            name,
+            rules,
+            roots: roots.into(),
+        };
+        if signer.has_only_ended_authorities(object.context.now_ms) {
+            object.warnings.push(ENDED_AUTHORITIES.to_owned());
+        }
+        Ok((signer, vec![step]))
     }
 
     fn remove(_: &Context, name: String, _: &KeylessSigner) -> io::Result<Vec<Step>> {
