@@ -17,6 +17,7 @@ mod isolation;
 mod networks;
 mod node_defaults;
 mod oidc;
+mod push_only;
 mod reports;
 mod revoked;
 mod route_permissions;

@@ -18,6 +18,8 @@ enum Permission {
     Nothing,
     Login,
     Pull,
+    /// A check before a push.
+    PullOrPush,
     Push,
     Delete,
 }
@@ -32,7 +34,7 @@ const ROUTES: &[(&str, &str, &str, Permission)] = &[
     ("version", "GET", "/v2/", Permission::Login),
     ("catalog", "GET", "/v2/_catalog", Permission::Login),
     ("get-blob", "GET", "/v2/R/blobs/D", Permission::Pull),
-    ("get-blob", "HEAD", "/v2/R/blobs/D", Permission::Pull),
+    ("get-blob", "HEAD", "/v2/R/blobs/D", Permission::PullOrPush),
     (
         "get-manifest",
         "GET",
@@ -43,7 +45,7 @@ const ROUTES: &[(&str, &str, &str, Permission)] = &[
         "get-manifest",
         "HEAD",
         "/v2/R/manifests/v1",
-        Permission::Pull,
+        Permission::PullOrPush,
     ),
     ("tags", "GET", "/v2/R/tags/list", Permission::Pull),
     ("referrers", "GET", "/v2/R/referrers/D", Permission::Pull),
@@ -117,7 +119,13 @@ const ROLES: &[(&str, &[&str], &[Permission])] = &[
 ];
 
 fn is_allowed(required: Permission, allowed: &[Permission]) -> bool {
-    required == Permission::Nothing || required == Permission::Login || allowed.contains(&required)
+    match required {
+        Permission::Nothing | Permission::Login => true,
+        Permission::PullOrPush => {
+            allowed.contains(&Permission::Pull) || allowed.contains(&Permission::Push)
+        }
+        _ => allowed.contains(&required),
+    }
 }
 
 fn is_refused(status: StatusCode) -> bool {

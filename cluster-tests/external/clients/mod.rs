@@ -5,6 +5,7 @@
 
 mod credentials;
 mod other;
+mod push_only;
 mod special;
 mod table;
 

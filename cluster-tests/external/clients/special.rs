@@ -77,7 +77,7 @@ pub fn artifacts(cluster: &Cluster) -> Result<String, String> {
 
 /// Packages a chart of about `size` bytes and returns its path. The label makes it unique. The
 /// content is split, because Helm limits each file in a chart to 5 MiB.
-fn chart(dir: &Path, label: &str, size: usize) -> PathBuf {
+pub(super) fn chart(dir: &Path, label: &str, size: usize) -> PathBuf {
     let source = dir.join(label).join("chart");
     std::fs::create_dir_all(source.join("files")).expect("create chart");
     let metadata = format!("apiVersion: v2\nname: chart\nversion: 1.0.0+{label}\n");
@@ -101,7 +101,7 @@ fn chart(dir: &Path, label: &str, size: usize) -> PathBuf {
     packed.join(format!("chart-1.0.0+{label}.tgz"))
 }
 
-fn push_chart(chart: &Path, registry: &str) -> Result<(), String> {
+pub(super) fn push_chart(chart: &Path, registry: &str) -> Result<(), String> {
     let target = format!("oci://{registry}/helm");
     try_run(
         go_command("helm")
@@ -112,7 +112,7 @@ fn push_chart(chart: &Path, registry: &str) -> Result<(), String> {
     .map(drop)
 }
 
-fn pull_chart(registry: &str, chart: &Path) -> Result<(), String> {
+pub(super) fn pull_chart(registry: &str, chart: &Path) -> Result<(), String> {
     let pulled = temp();
     let name = chart
         .file_name()

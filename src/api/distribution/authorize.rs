@@ -48,10 +48,13 @@ pub async fn authorize(
     } else {
         name
     };
-    let repository = open(name).map_err(|error| match error {
-        Error::NotAllowed { .. } => deny(context, action, name, &error),
-        error => error.into(),
-    })?;
+    let repository = match open(name) {
+        Err(error @ Error::NotAllowed { .. }) => {
+            authorize_push_check(context, name, &resolved.route)?
+                .ok_or_else(|| deny(context, action, name, &error))?
+        }
+        opened => opened?,
+    };
     // A node whose state is too old may have missed revocations, so it serves only public content.
     if let Err(stale_login) = context.login.check_age(principal).await
         && !repository.is_admitted_by_network()
@@ -60,6 +63,42 @@ pub async fn authorize(
         return Err(auth::unavailable(stale_login));
     }
     Ok(repository)
+}
+
+/// Returns the repository if `route` is a read that a push needs, and the caller's account may push
+/// but not pull. Only the handlers in `push_checks.rs` serve such a read.
+fn authorize_push_check(
+    context: &RequestContext<'_>,
+    name: &RepositoryName,
+    route: &Route,
+) -> Result<Option<Repository>, Error> {
+    let principal = &context.caller.principal;
+    let client = &context.client;
+    // A transfer would take a hidden tag for a missing one, and overwrite it.
+    if client.is_transfer || !principal.has_push_check_scope(name) {
+        return Ok(None);
+    }
+    // A token that was requested for a pull lacks the permissions of the push.
+    let unscoped = Principal::new(principal.who.clone());
+    let repository = match context
+        .registry
+        .authorize_client(&unscoped, Action::Push, name, client)
+    {
+        Err(Error::NotAllowed { .. }) => return Ok(None),
+        authorized => authorized?,
+    };
+    let is_check = match route {
+        Route::GetBlob(..) => client.is_head,
+        // With a token for pulls, the client is looking up the tag, and 404 would mislead it.
+        Route::GetManifest(_, Reference::Tag(_)) => {
+            client.is_head && principal.scope_limit(name).has_any(Rights::PUSH)
+        }
+        Route::GetManifest(_, Reference::Digest(digest)) => {
+            client.is_head || repository.has_just_pushed(digest)?
+        }
+        _ => false,
+    };
+    Ok((is_check && !repository.may_pull()).then_some(repository))
 }
 
 /// Fails unless the caller may run drills, whose reads do not count for retention. Serving another

@@ -20,7 +20,7 @@ use crate::api::distribution::route::Route;
 use crate::api::distribution::uploads::{
     chunk_from_headers, finish_upload, run_step, start_upload, upload_response,
 };
-use crate::api::distribution::{auth, token};
+use crate::api::distribution::{auth, push_checks, token};
 use crate::auth::{Login, RequestOrigin};
 use crate::flow::push_pacing;
 use crate::model::access::Who;
@@ -163,6 +163,12 @@ async fn call_handler(
     let progress =
         |status, id: &str, offset| upload_response(status, repository.name(), id, offset);
     match route {
+        Route::GetBlob(_, digest) if !repository.may_pull() => {
+            Box::pin(push_checks::blob(repository, digest)).await
+        }
+        Route::GetManifest(_, reference) if !repository.may_pull() => {
+            Box::pin(push_checks::manifest(context, repository, reference)).await
+        }
         Route::GetBlob(_, digest) => get_blob(context, repository, digest).await,
         Route::GetManifest(_, reference) => get_manifest(context, repository, reference).await,
         // The other handlers are boxed, so that a pull does not copy their large futures.

@@ -3,7 +3,7 @@
 //! This layer only parses requests, calls the registry and formats responses.
 //!
 //! A request passes through `serve` (logging), `path` (routing) and `dispatch`, which calls `auth`
-//! (authentication), `authorize` and finally `handlers` or `uploads`.
+//! (authentication), `authorize` and finally `handlers`, `uploads` or `push_checks`.
 
 mod access_log;
 mod audit;
@@ -19,6 +19,7 @@ mod multipart;
 mod ollama;
 mod outcome;
 mod path;
+mod push_checks;
 mod query;
 mod range;
 mod resolve;

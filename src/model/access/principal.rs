@@ -98,6 +98,16 @@ impl Principal {
         matches!(self.who, Who::Everyone | Who::Local | Who::Rule(_))
     }
 
+    /// Returns whether the token's scopes, if there are any, permit the checks before a push.
+    pub(crate) fn has_push_check_scope(&self, repository: &RepositoryName) -> bool {
+        let permits = |scope: &Scope| {
+            scope.repository().as_ref() == Some(repository) && scope.permits_push_checks()
+        };
+        self.scopes
+            .as_ref()
+            .is_none_or(|scopes| scopes.iter().any(permits))
+    }
+
     /// Returns the most that the token's scopes allow on `repository`. Without scopes there is no
     /// limit, and the result is [`Rights::ADMIN`].
     pub(crate) fn scope_limit(&self, repository: &RepositoryName) -> Rights {

@@ -9,6 +9,9 @@ use crate::model::oci::RepositoryName;
 /// The number of scopes parsed per request. Further scopes are silently not granted.
 const MAX_SCOPES: usize = 100;
 
+/// The action that permits only the checks before a push. No client requests it.
+const CHECK_ACTION: &str = "check";
+
 /// A resource and the actions allowed on it, in the form used in token claims.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Scope {
@@ -62,8 +65,24 @@ impl Scope {
             .fold(Rights::NONE, |union, rights| union | rights)
     }
 
+    /// Returns whether the scope permits the checks before a push.
+    pub(crate) fn permits_push_checks(&self) -> bool {
+        self.rights().has_any(Rights::PUSH)
+            || self.actions.iter().any(|action| action == CHECK_ACTION)
+    }
+
     /// Removes the actions that `allowed` does not permit. Returns `None` if none remain.
+    ///
+    /// Helm requests only `pull` for the checks before a push, so an account that may push but not
+    /// pull gets the action for those checks instead.
     pub fn limited(self, allowed: Rights) -> Option<Scope> {
+        if self.rights() == Rights::PULL
+            && !allowed.has(Rights::PULL)
+            && allowed.has_any(Rights::PUSH)
+        {
+            let actions = vec![CHECK_ACTION.to_owned()];
+            return Some(Scope { actions, ..self });
+        }
         let is_allowed = |action: &String| match action.as_str() {
             "pull" => allowed.has(Rights::PULL),
             "push" => allowed.has_any(Rights::PUSH),
@@ -90,6 +109,19 @@ mod tests {
     use proptest::prelude::{any, proptest};
 
     use super::*;
+
+    #[test]
+    fn a_pull_scope_of_a_push_only_account_permits_only_checks() {
+        let limited = |allowed| Scope::parse("repository:a:pull").unwrap().limited(allowed);
+        let check = limited(Rights::CREATE).unwrap();
+        assert!(check.permits_push_checks() && check.rights().is_empty());
+        assert!(
+            !limited(Rights::PULL | Rights::PUSH)
+                .unwrap()
+                .permits_push_checks()
+        );
+        assert_eq!(limited(Rights::DELETE), None);
+    }
 
     #[test]
     fn parses_names_with_colons() {

@@ -117,6 +117,24 @@ impl Repository {
         }
     }
 
+    /// Returns whether the caller's account has pushed the manifest within the last hour.
+    pub(crate) fn has_just_pushed(&self, digest: &Digest) -> io::Result<bool> {
+        let view = self.registry.view();
+        let now_ms = self.registry.metadata().wall_ms();
+        let first_push = view
+            .held_manifest(&self.name, digest)?
+            .filter(|held| !held.fetched && now_ms.abs_diff(held.pushed_at_ms) < OWN_PUSH_MS);
+        let pushes = &self.admission_caches().pushes;
+        let has_pushed = |name: &str| {
+            first_push.as_ref().is_some_and(|held| held.actor == name)
+                || pushes
+                    .get(&(self.name.clone(), digest.clone(), name.to_owned()))
+                    .is_some_and(|at| at.elapsed().as_millis() < OWN_PUSH_MS.into())
+        };
+        let accounts = view.accounts_of(&self.principal.who, now_ms)?;
+        Ok(accounts.iter().any(|(name, _)| has_pushed(name.as_str())))
+    }
+
     /// Returns whether a client that is pushing must be told that a tag with this image is missing.
     /// After a 403, containerd and BuildKit would not replace a blocked image.
     pub(crate) fn hides_from_push(&self, image: &Digest) -> io::Result<bool> {
@@ -273,20 +291,8 @@ impl Repository {
         {
             is_listed = view.is_admin_issued(&account, now_ms)?;
         }
-        let pushed = view
-            .held_manifest(&self.name, digest)?
-            .filter(|it| !it.fetched && now_ms.abs_diff(it.pushed_at_ms) < OWN_PUSH_MS);
-        let accounts = view.accounts_of(&self.principal.who, now_ms)?;
-        let pushes = &self.admission_caches().pushes;
-        let has_repeated = |name: &str| {
-            pushes
-                .get(&(self.name.clone(), digest.clone(), name.to_owned()))
-                .is_some_and(|at| at.elapsed().as_millis() < OWN_PUSH_MS.into())
-        };
         Ok(Caller {
-            has_just_pushed: accounts.iter().any(|(name, _)| has_repeated(name.as_str()))
-                || pushed
-                    .is_some_and(|it| accounts.iter().any(|(name, _)| name.as_str() == it.actor)),
+            has_just_pushed: self.has_just_pushed(digest)?,
             is_unauthenticated: !self.registry.inner.has_accounts,
             is_scanner: self.is_scanner(view)?,
             is_in_scanners_policy: is_listed,

@@ -182,6 +182,10 @@ impl Repository {
         let accepts_pushes = upstream.is_none_or(|upstream| upstream.settings.open);
         let may_skip_upload = accepts_pushes && self.rights.has_any(Rights::PUSH);
         if !may_skip_upload {
+            // The upload that follows is refused, with the reason.
+            if !self.may_pull() {
+                return Err(Error::BlobUnknown);
+            }
             return self.stat_blob(digest).await;
         }
         // A blob that only the upstream has cannot be promised, so a push does not depend on the

@@ -205,6 +205,11 @@ impl Repository {
         }
     }
 
+    /// Returns whether the caller may download. Without that, a read is only a check of a push.
+    pub(crate) fn may_pull(&self) -> bool {
+        self.rights.has(Rights::PULL)
+    }
+
     /// Returns whether only `anonymous-from` permits the request.
     pub(crate) fn is_admitted_by_network(&self) -> bool {
         self.admitted_by == AdmittedBy::Network

@@ -52,7 +52,7 @@ impl Repository {
 
     /// Reads a stored manifest. A hit needs no leader, unless tag reads are linearizable. A miss
     /// does, except in the check before a push, for which the read lease suffices.
-    async fn read_manifest(
+    pub(crate) async fn read_manifest(
         &self,
         reference: &Reference,
         budget: Budget,
@@ -175,19 +175,19 @@ impl Repository {
             copied_from: self.copied_from.clone(),
         };
         let mut pushed = writer.push(name, actor, put, false, budget).await?;
-        if self.registry.view().checks_pulls(&self.name)? {
-            if self.copied_from.is_none() && self.import.is_none() {
-                let key = (
-                    self.name.clone(),
-                    pushed.digest.clone(),
-                    self.actor().to_owned(),
-                );
-                self.registry
-                    .inner
-                    .admission
-                    .pushes
-                    .insert(key, tokio::time::Instant::now());
-            }
+        let checks_pulls = self.registry.view().checks_pulls(&self.name)?;
+        // Some clients read the manifest back, which a policy or the permissions would refuse.
+        if (checks_pulls || !self.may_pull()) && self.copied_from.is_none() && self.import.is_none()
+        {
+            let key = (
+                self.name.clone(),
+                pushed.digest.clone(),
+                self.actor().to_owned(),
+            );
+            let pushes = &self.registry.inner.admission.pushes;
+            pushes.insert(key, tokio::time::Instant::now());
+        }
+        if checks_pulls {
             Box::pin(self.inspect_pushed(&pushed.digest)).await;
             let warning = Box::pin(self.check_pushed_signature(&pushed)).await;
             pushed.warnings.extend(warning);
