@@ -149,7 +149,8 @@ mod tests {
     fn limits_actions_to_allowed_rights() {
         for (text, allowed, expected) in [
             ("repository:a:pull,push", Rights::CREATE, Some("push")),
-            ("repository:a:pull", Rights::PUSH, None),
+            ("repository:a:pull", Rights::PUSH, Some("check")),
+            ("repository:a:delete", Rights::PUSH, None),
             ("repository:a:*", Rights::PULL, Some("pull")),
             ("repository:a:admin,read", Rights::ADMIN, None),
         ] {
