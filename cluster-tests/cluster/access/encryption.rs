@@ -37,8 +37,8 @@ providers:
 replication:
   offsite: {direction: export, remote: "REMOTE", every: 1d, paused: true, user: me, password: <rule>}
 "#;
-/// A marker, a key in PEM (the CA's), or the beginning of a P-256 or Ed25519 key in PKCS #8.
-const PLAIN_TEXT: &str = r"(?-u)marker-[a-z]+-|BEGIN PRIVATE KEY|\x02\x01\x00\x30\x13\x06\x07\x2a\x86\x48|\x2b\x65\x70\x04\x22\x04\x20";
+/// A marker, a key in PEM (the CA's), or the beginning of a P-384 or Ed25519 key in PKCS #8.
+const PLAIN_TEXT: &str = r"(?-u)marker-[a-z]+-|BEGIN PRIVATE KEY|\x02\x01\x00\x30\x10\x06\x07\x2a\x86\x48|\x2b\x65\x70\x04\x22\x04\x20";
 /// The number of markers, plus the CA key and the signing key.
 const KINDS: usize = 11;
 const ZERO_BLOCK: [u8; 4096] = [0; 4096];
@@ -62,6 +62,16 @@ fn plain_text(path: &Path) -> BTreeSet<String> {
         .flat_map(|bytes| PATTERN.find_iter(bytes))
         .map(|found| found.as_bytes().escape_ascii().to_string())
         .collect()
+}
+
+#[test]
+fn the_pattern_finds_a_new_ca_key_in_der() {
+    use secrecy::ExposeSecret;
+
+    let authority = roadstead::net::certs::Authority::create("test").unwrap();
+    let key = rcgen::KeyPair::from_pem(authority.key().expose_secret()).unwrap();
+    let pattern = Regex::new(PLAIN_TEXT).unwrap();
+    assert!(pattern.is_match(&key.serialize_der()));
 }
 
 /// A cluster whose webhook delivers to `receiver`.

@@ -7,8 +7,8 @@ use std::time::{Duration, SystemTime};
 
 use rcgen::{
     BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
-    DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
-    SanType, SerialNumber,
+    DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    PKCS_ECDSA_P384_SHA384, PublicKeyData, SanType, SerialNumber,
 };
 use rustls::pki_types::CertificateDer;
 use secrecy::{ExposeSecret, SecretString};
@@ -43,9 +43,14 @@ pub struct SubjectNames {
     pub bound: Option<NodeBinding>,
 }
 
+/// Generates a P-384 key. The curve is named, because the default of rcgen has changed before.
+fn generate_key() -> Result<KeyPair, rcgen::Error> {
+    KeyPair::generate_for(&PKCS_ECDSA_P384_SHA384)
+}
+
 /// Generates a private key in PEM format.
 pub fn new_key() -> Result<SecretString, rcgen::Error> {
-    Ok(KeyPair::generate()?.serialize_pem().into())
+    Ok(generate_key()?.serialize_pem().into())
 }
 
 /// Returns a DER-encoded certificate signing request (CSR) for `key`.
@@ -65,7 +70,7 @@ pub fn key_hash(signing_request: &[u8]) -> Result<[u8; 32], rcgen::Error> {
 impl Authority {
     /// Generates a self-signed CA with the common name `name`.
     pub fn create(name: &str) -> Result<Authority, rcgen::Error> {
-        Authority::with_key(name, KeyPair::generate()?)
+        Authority::with_key(name, generate_key()?)
     }
 
     /// Creates a self-signed CA with the common name `name` for `key`.
@@ -123,7 +128,7 @@ impl Authority {
         names: &SubjectNames,
         lifetime: Duration,
     ) -> Result<(CertificateDer<'static>, SecretString), rcgen::Error> {
-        let key = KeyPair::generate()?;
+        let key = generate_key()?;
         let certificate = leaf_params(names, lifetime)?.signed_by(&key, &self.issuer)?;
         Ok((certificate.der().clone(), key.serialize_pem().into()))
     }
