@@ -499,3 +499,31 @@ async fn a_level_with_more_groups_than_the_servers_size_limit_is_complete() {
     let me = expect_ok(who_am_i(&admin, "cy", "secret").await);
     assert_eq!(me["groups"], json!(["first", "last"]));
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn more_direct_groups_than_the_servers_size_limit_are_found_or_logged() {
+    // No filter on the name can tell the groups of `di` apart.
+    let same_name = (0..501).map(|n| {
+        let unit = format!("ou=unit-{n},dc=acme");
+        format!("dn: {unit}\nobjectClass: organizationalUnit\nou: unit-{n}\n\n")
+            + &group("team", &unit, &["di"], "")
+    });
+    let ldif = nested_groups("cy", &[900, 1]) + &staff("di", "") + &String::from_iter(same_name);
+    let (cluster, directory) = tokio::join!(
+        Cluster::start_with_accounts(1, &[]),
+        LdapServer::start_with(&ldif)
+    );
+    let (admin, mut ldap) = (cluster.client(0), servers(&[directory.plain()]));
+    (ldap["bind_dn"], ldap["bind_password"]) = (json!(READER_DN), json!(READER_PASSWORD));
+    let groups = json!({"cy-0-0": ["first"], "cy-0-899": ["last"], "cy-1-0": ["nested"]});
+    configure(&admin, json!({"ldap": ldap, "groups": groups})).await;
+    let me = expect_ok(who_am_i(&admin, "cy", "secret").await);
+    assert_eq!(me["groups"], json!(["first", "last", "nested"]));
+
+    expect_ok(who_am_i(&admin, "di", "secret").await);
+    eventually("the truncation is logged", TIMEOUT, || async {
+        let log = std::fs::read_to_string(cluster.log_file(0)).ok()?;
+        log.contains("failed to read all groups").then_some(())
+    })
+    .await;
+}

@@ -40,6 +40,8 @@ const GROUP_SEARCH_TIMEOUT: Duration = Duration::from_secs(30);
 const QUERY_TIMEOUT: Duration = Duration::from_secs(60);
 const MAX_GROUPS: usize = 1000;
 const MAX_NAMES_PER_FILTER: usize = 50;
+/// How often one user's searches are split by name because the server has truncated their results.
+const MAX_NAME_SPLITS: usize = 20;
 const MAX_CONCURRENT_SEARCHES: usize = 10;
 
 // Result codes from RFC 4511, appendix A.
@@ -73,6 +75,19 @@ fn any_of(filters: &[String]) -> String {
         false => format!("({filter})"),
     });
     format!("(|{})", enclosed.collect::<String>())
+}
+
+/// Splits a filter whose result was truncated into two that together match the same groups: one for
+/// half of the `names` in that result, and one for all other names. Paging would not help, because
+/// OpenLDAP applies its size limit to the sum of the pages.
+fn split_by_name(filter: &str, names: &BTreeSet<String>) -> Option<[String; 2]> {
+    let half = names.iter().take(names.len() / 2);
+    let half = Vec::from_iter(half.map(|name| format!("(cn={})", ldap_escape(name))));
+    let named = (!half.is_empty()).then(|| any_of(&half))?;
+    Some([
+        format!("(&{filter}{named})"),
+        format!("(&{filter}(!{named}))"),
+    ])
 }
 
 /// The servers of an LDAP provider.
@@ -359,7 +374,8 @@ impl Connection<'_> {
         names.find(|name| !name.is_empty())
     }
 
-    /// Returns the user's direct, primary and nested groups, level by level.
+    /// Returns the user's direct, primary and nested groups, level by level. A search that the server
+    /// truncates is repeated in parts. If groups may still be missing, a warning is logged.
     async fn groups(&self, user: &Entry, name: &str) -> Result<Vec<Entry>, String> {
         let settings = self.directory.settings;
         if settings.group_base.is_empty() {
@@ -374,6 +390,7 @@ impl Connection<'_> {
         let first_level = first_level.chain([member_filter(user.dn(), name)]);
         let mut batches = Vec::from_iter(first_level.map(|filter| vec![filter]));
         let (mut seen, mut groups) = (BTreeSet::new(), Vec::new());
+        let (mut splits, mut is_truncated) = (0, false);
         while !batches.is_empty() && groups.len() < MAX_GROUPS {
             let results = self.search_groups(&batches, &["cn"]).await?;
             let (mut next, mut next_level) = (Vec::new(), Vec::new());
@@ -381,6 +398,16 @@ impl Connection<'_> {
                 // The server's own size limit may be lower than `MAX_GROUPS`.
                 if !is_complete && batch.len() > 1 {
                     next.extend(batch.chunks(batch.len().div_ceil(2)).map(<[_]>::to_vec));
+                } else if !is_complete {
+                    let names = found.iter().map(|group| fold_ldap_value(group.first("cn")));
+                    let names = BTreeSet::from_iter(names.filter(|cn| !cn.is_empty()));
+                    splits += 1;
+                    match split_by_name(&any_of(batch), &names) {
+                        Some(parts) if splits <= MAX_NAME_SPLITS => {
+                            next.extend(parts.map(|filter| vec![filter]));
+                        }
+                        _ => is_truncated = true,
+                    }
                 }
                 for group in found {
                     if seen.len() < MAX_GROUPS && seen.insert(group.dn().to_lowercase()) {
@@ -391,6 +418,12 @@ impl Connection<'_> {
             }
             next.extend(next_level.chunks(MAX_NAMES_PER_FILTER).map(<[_]>::to_vec));
             batches = next;
+        }
+        let provider = &self.directory.provider.name;
+        if !batches.is_empty() {
+            tracing::warn!(%provider, name, limit = MAX_GROUPS, "an LDAP user has reached the limit on groups, and further groups grant nothing; narrow `--group-base`");
+        } else if is_truncated {
+            tracing::warn!(%provider, name, "failed to read all groups of an LDAP user, and the missing ones grant nothing; raise the size limit of the search account in the directory");
         }
         Ok(groups)
     }
@@ -458,6 +491,22 @@ impl Connection<'_> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_truncated_search_is_split_into_complementary_filters() {
+        let split = |names: &[&str]| {
+            let names = BTreeSet::from_iter(names.iter().map(|name| (*name).to_owned()));
+            split_by_name("(member=x)", &names)
+        };
+        assert_eq!(
+            split(&["a*", "b", "c", "d"]).unwrap(),
+            [
+                r"(&(member=x)(|(cn=a\2a)(cn=b)))",
+                r"(&(member=x)(!(|(cn=a\2a)(cn=b))))"
+            ]
+        );
+        assert_eq!(split(&["a"]), None);
+    }
 
     #[test]
     fn a_disabled_user_is_a_rejection_and_not_an_outage() {
