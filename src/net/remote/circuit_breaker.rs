@@ -92,6 +92,8 @@ struct State {
     last_error: Option<(RemoteError, Instant)>,
     /// The quota, and when it expires.
     quota: Option<(RateLimitQuota, Instant)>,
+    /// The number of responses that have reported a quota.
+    quota_reports: u64,
     /// When the oldest ping since the last response was sent.
     pinged_at: Option<Instant>,
 }
@@ -138,6 +140,11 @@ impl CircuitBreaker {
     pub fn quota(&self) -> Option<RateLimitQuota> {
         let (quota, expires_at) = self.state().quota?;
         (expires_at > Instant::now()).then_some(quota)
+    }
+
+    /// Returns the number of responses that have reported a quota.
+    pub fn quota_reports(&self) -> u64 {
+        self.state().quota_reports
     }
 
     /// Returns the error that currently suspends `scope`, if any.
@@ -226,6 +233,7 @@ impl CircuitBreaker {
                 seconds => Duration::from_secs(seconds).min(MAX_QUOTA_AGE),
             };
             state.quota = Some((quota, Instant::now() + lifetime));
+            state.quota_reports += 1;
         }
     }
 

@@ -45,6 +45,23 @@ impl Remote {
         self.resolve_tag(repository, tag, false).await
     }
 
+    /// Updates the rate limit quota with free HEAD requests for `images`, each a repository and a
+    /// reference. It tries one after the other, because the response for a deleted image, or for one
+    /// without a limit, has no quota.
+    pub(crate) async fn update_rate_limit_quota(&self, images: &[(String, String)]) {
+        let reports = self.breaker.quota_reports();
+        for (repository, reference) in images {
+            let result = self.digest(repository, reference).await;
+            let has_responded = matches!(
+                result,
+                Ok(_) | Err(RemoteError::NotThere(_) | RemoteError::Denied(..))
+            );
+            if !has_responded || self.breaker.quota_reports() != reports {
+                break;
+            }
+        }
+    }
+
     /// Like [`Remote::digest`], but can also resolve an image that is incomplete on a Roadstead
     /// server.
     pub async fn resolve_tag(

@@ -446,3 +446,32 @@ async fn concurrent_requests_renew_an_expired_token_once_without_being_refused()
         [2, 1]
     );
 }
+
+#[tokio::test]
+async fn a_recovered_quota_is_seen_behind_images_that_report_none() {
+    let requests = Arc::new(AtomicUsize::new(0));
+    let counted = requests.clone();
+    let handler = move |request: Parts| {
+        counted.fetch_add(1, Ordering::Relaxed);
+        let quota = |left: &'static str| {
+            let headers = [("ratelimit-limit", "100"), ("ratelimit-remaining", left)];
+            (headers, "").into_response()
+        };
+        std::future::ready(match request.uri.path() {
+            "/v2/app/manifests/low" => quota("1"),
+            "/v2/app/manifests/recovered" => quota("90"),
+            "/v2/app/manifests/unlimited" => status(200),
+            _ => status(404),
+        })
+    };
+    let remote = Remote::new(&serve(Router::new().fallback(handler)).await, None, "").unwrap();
+    for (tags, left, total_requests) in [
+        (&["low", "recovered"][..], 1, 1),
+        (&["deleted", "unlimited", "recovered", "low"][..], 90, 4),
+    ] {
+        let images = Vec::from_iter(tags.iter().map(|tag| ("app".to_owned(), (*tag).to_owned())));
+        remote.update_rate_limit_quota(&images).await;
+        assert_eq!(remote.rate_limit_quota().unwrap().left, left);
+        assert_eq!(requests.load(Ordering::Relaxed), total_requests);
+    }
+}

@@ -19,6 +19,7 @@ use crate::model::proto::state::v1::command::Body;
 use crate::model::running::{FetchFailure, RunningRecord};
 use crate::model::upstream::Upstream;
 use crate::model::wire::Wire;
+use crate::net::remote::Remote;
 use crate::registry::error::Error;
 use crate::registry::upstream::backlog::Job;
 use crate::registry::upstream::cache::UpstreamCache;
@@ -34,22 +35,17 @@ const MAX_RETRY_DELAY: Duration = Duration::from_secs(3600);
 const MAX_IMAGES_PER_ROUND: usize = 60;
 
 /// Returns whether more than a quarter of the upstream's rate limit is left. The rest is for clients.
-async fn has_spare_requests(origin: &Origin, reference: &Reference) -> bool {
+/// `waiting` has the repository and reference of the images of this round.
+async fn has_spare_requests(remote: &Remote, waiting: &[(String, String)]) -> bool {
     let is_low = || {
-        origin
-            .remote
+        remote
             .rate_limit_quota()
             .is_some_and(|quota| quota.left <= quota.most / 4)
     };
     if is_low() {
-        // A HEAD request is free, and its response has the current figure. For an image without a
-        // limit it has none, and the old figure lasts until it expires.
-        let _ = origin
-            .remote
-            .digest(&origin.remote_name, &reference.to_string())
-            .await;
+        remote.update_rate_limit_quota(waiting).await;
     }
-    !is_low() && !origin.remote.is_limited()
+    !is_low() && !remote.is_limited()
 }
 
 impl UpstreamCache {
@@ -96,7 +92,18 @@ impl UpstreamCache {
         })
         .await?;
         due.sort_by_key(|(_, record)| record.failure.as_ref().map(|it| it.retry_at_ms));
-        for (report, record) in due.into_iter().take(MAX_IMAGES_PER_ROUND) {
+        due.truncate(MAX_IMAGES_PER_ROUND);
+        let mut waiting = Vec::new();
+        for (_, record) in &due {
+            if let Some(image) = record.name()
+                && let Some(origin) = self.origin_of(&image.repository)?
+                && origin.upstream.allows(&origin.remote_name)
+            {
+                let repository: &str = &origin.remote_name;
+                waiting.push((repository.to_owned(), image.reference.to_string()));
+            }
+        }
+        for (report, record) in due {
             let Some(image) = record.name() else { continue };
             let Some(origin) = self
                 .origin_of(&image.repository)?
@@ -112,7 +119,7 @@ impl UpstreamCache {
                     .claim(format!("running images of {name}"), interval * 2, None)
                     .await
                     != self.node.id()
-                || !has_spare_requests(&origin, &image.reference).await
+                || !has_spare_requests(&origin.remote, &waiting).await
             {
                 break;
             }
