@@ -6,8 +6,12 @@
 //! identities or files are only logged.
 
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use reqwest::Url;
 use serde_json::Value;
 use tokio::time::Instant;
@@ -41,6 +45,11 @@ struct Identity {
 }
 
 impl Identity {
+    /// Returns the name of Entra ID for error messages.
+    fn api_name(&self) -> String {
+        format!("Entra ID at {}", authority(&self.token_url))
+    }
+
     fn from_variables(variable: impl Fn(&str) -> Option<String>) -> Result<Identity, String> {
         let required = |name: &str| {
             variable(name).filter(|it| !it.is_empty()).ok_or(format!(
@@ -68,13 +77,20 @@ impl Identity {
 
 /// A source of passwords for one registry.
 pub(crate) struct Acr {
+    exchanges: Arc<Exchanges>,
+    pub(super) renewal: Renewal,
+}
+
+/// The two token exchanges that yield a password.
+struct Exchanges {
     /// Trusts only the node's own roots, because a registry administrator chooses the upstream's CA.
     entra_http: reqwest::Client,
     registry_http: reqwest::Client,
     registry: Url,
     /// The node's identity, or the reason why it has none.
     identity: Result<Identity, String>,
-    pub(super) renewal: Renewal,
+    /// Whether the latest renewal has got its token from Entra ID.
+    has_access_token: AtomicBool,
 }
 
 /// Returns the token in the response of the API `name`.
@@ -102,24 +118,44 @@ impl Acr {
             let http = http_client::external(ca, SystemRoots::Kept).and_then(|it| Ok(it.build()?));
             http.map_err(|error| invalid(format!("{error:#}")))
         };
-        Ok(Acr {
+        let exchanges = Exchanges {
             entra_http: http("")?,
             registry_http: http(ca)?,
             registry: Url::parse(address).map_err(|error| invalid(error.to_string()))?,
             identity: Identity::from_variables(|name| std::env::var(name).ok()),
+            has_access_token: AtomicBool::new(false),
+        };
+        Ok(Acr {
+            exchanges: Arc::new(exchanges),
             renewal: Renewal::default(),
         })
     }
 
     /// Returns the credentials for the registry, renewing them if that is due.
     pub(super) async fn login(&self, now: Instant) -> Result<Login, RemoteError> {
-        let password = self.renewal.password(now, self.issue()).await?;
+        let password = self.renewal.password(now, || self.issue()).await?;
         let user = USER.to_owned();
         Ok(Login::Password { user, password })
     }
 
+    /// Obtains a new password.
+    pub(super) fn issue(&self) -> BoxFuture<'static, Issued> {
+        let exchanges = self.exchanges.clone();
+        async move { exchanges.run().await }.boxed()
+    }
+
+    /// Returns the name of Entra ID if requests are waiting for it.
+    pub(super) fn awaited_api(&self) -> Option<String> {
+        let identity = self.exchanges.identity.as_ref().ok()?;
+        let has_access_token = self.exchanges.has_access_token.load(Ordering::Relaxed);
+        (self.renewal.is_awaited(Instant::now()) && !has_access_token).then(|| identity.api_name())
+    }
+}
+
+impl Exchanges {
     /// Runs both exchanges. The Entra ID token is used once, so it needs no renewal of its own.
-    pub(super) async fn issue(&self) -> Issued {
+    async fn run(&self) -> Issued {
+        self.has_access_token.store(false, Ordering::Relaxed);
         let unusable = |reason: &str| {
             RemoteError::Away(
                 "the node's Azure workload identity".to_owned(),
@@ -134,6 +170,7 @@ impl Acr {
         let access_token = self
             .request_access_token(identity, federated.trim())
             .await?;
+        self.has_access_token.store(true, Ordering::Relaxed);
         let token = self.request_refresh_token(identity, &access_token).await?;
         let lifetime = lifetime_of(&token);
         Ok((token.into(), lifetime))
@@ -144,7 +181,7 @@ impl Acr {
         identity: &Identity,
         federated: &str,
     ) -> Result<String, RemoteError> {
-        let name = format!("Entra ID at {}", authority(&identity.token_url));
+        let name = identity.api_name();
         let fields = [
             ("grant_type", "client_credentials"),
             ("client_id", &identity.client_id),
@@ -205,7 +242,7 @@ impl Acr {
 
 #[cfg(test)]
 mod tests {
-    use std::sync::{Arc, Mutex};
+    use std::sync::Mutex;
 
     use reqwest::StatusCode;
     use serde_json::json;
@@ -246,6 +283,30 @@ mod tests {
         }
     }
 
+    /// Returns a client for a server that acts as both Entra ID and the registry.
+    fn client_of(address: &str, token_file: &tempfile::NamedTempFile) -> Acr {
+        let mut acr = Acr::new(address, "").unwrap();
+        Arc::get_mut(&mut acr.exchanges).unwrap().identity = Ok(Identity {
+            token_url: format!("{address}/token").parse().unwrap(),
+            tenant: "tenant".to_owned(),
+            client_id: "client".to_owned(),
+            token_file: token_file.path().to_owned(),
+        });
+        acr
+    }
+
+    #[tokio::test]
+    async fn a_login_that_waits_for_entra_id_names_it() {
+        let silent = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let address = silent.local_addr().unwrap();
+        let token_file = tempfile::NamedTempFile::new().unwrap();
+        let acr = client_of(&format!("http://{address}"), &token_file);
+        assert_eq!(acr.awaited_api(), None);
+        let mut login = Box::pin(acr.login(Instant::now()));
+        assert!(futures_util::poll!(&mut login).is_pending());
+        assert_eq!(acr.awaited_api(), Some(format!("Entra ID at {address}")));
+    }
+
     #[tokio::test]
     async fn a_failure_names_its_step_and_no_redirect_is_followed() {
         let failure = Arc::new(Mutex::new(("", 200, String::new())));
@@ -266,16 +327,7 @@ mod tests {
         }))
         .await;
         let token_file = tempfile::NamedTempFile::new().unwrap();
-        let identity = Identity {
-            token_url: format!("{address}/token").parse().unwrap(),
-            tenant: "tenant".to_owned(),
-            client_id: "client".to_owned(),
-            token_file: token_file.path().to_owned(),
-        };
-        let acr = Acr {
-            identity: Ok(identity),
-            ..Acr::new(&address, "").unwrap()
-        };
+        let acr = client_of(&address, &token_file);
         let denied = json!({"error_codes": [700_213], "error_description": "no match in tenant"});
         let mut now = Instant::now();
         for (path, status, body, step, cause) in [

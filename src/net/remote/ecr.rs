@@ -1,7 +1,10 @@
 //! Obtains Amazon ECR registry passwords with `GetAuthorizationToken`.
 
+use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
+use futures_util::future::BoxFuture;
 use object_store::aws::{AwsAuthorizer, AwsCredentialProvider};
 use object_store::client::HttpRequestBody;
 use reqwest::Url;
@@ -18,11 +21,16 @@ const PASSWORD_LIFETIME: Duration = Duration::from_secs(12 * 3600);
 
 /// A source of passwords for one ECR registry.
 pub struct Ecr {
+    api: Arc<ApiClient>,
+    pub(super) renewal: Renewal,
+}
+
+/// A client for the ECR API of one AWS region.
+struct ApiClient {
     http: reqwest::Client,
     endpoint: Url,
     region: String,
     credentials: AwsCredentialProvider,
-    pub(super) renewal: Renewal,
 }
 
 impl Ecr {
@@ -35,22 +43,39 @@ impl Ecr {
         let invalid = |reason: String| RemoteError::Wrong(endpoint.to_owned(), reason);
         // It follows no redirect, which would carry the session token to another host.
         let http = http_client::external("", SystemRoots::Kept).and_then(|http| Ok(http.build()?));
-        Ok(Ecr {
+        let api = ApiClient {
             http: http.map_err(|error| invalid(error.to_string()))?,
             endpoint: Url::parse(endpoint).map_err(|error| invalid(error.to_string()))?,
             region: region.to_owned(),
             credentials,
+        };
+        Ok(Ecr {
+            api: Arc::new(api),
             renewal: Renewal::default(),
         })
     }
 
     /// Returns the `Authorization` header for the registry, renewing the password if it is due.
     pub(super) async fn authorization(&self, now: Instant) -> Result<SecretString, RemoteError> {
-        self.renewal.password(now, self.issue()).await
+        self.renewal.password(now, || self.issue()).await
     }
 
+    /// Obtains a new header.
+    pub(super) fn issue(&self) -> BoxFuture<'static, Issued> {
+        let api = self.api.clone();
+        async move { api.issue().await }.boxed()
+    }
+
+    /// Returns the name of the ECR API if requests are waiting for it.
+    pub(super) fn awaited_api(&self) -> Option<String> {
+        let is_awaited = self.renewal.is_awaited(Instant::now());
+        is_awaited.then(|| self.api.name())
+    }
+}
+
+impl ApiClient {
     /// Obtains a new header. The time limit covers both the credential lookup and the API call.
-    pub(super) async fn issue(&self) -> Issued {
+    async fn issue(&self) -> Issued {
         let Ok(header) = tokio::time::timeout(CALL_TIMEOUT, self.request_password()).await else {
             return Err(self.unavailable(format!(
                 "no AWS credentials or no response within {CALL_TIMEOUT:?}"
@@ -117,8 +142,8 @@ impl Ecr {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Mutex;
     use std::sync::atomic::{AtomicUsize, Ordering};
-    use std::sync::{Arc, Mutex};
 
     use object_store::StaticCredentialProvider;
     use object_store::aws::AwsCredential;
@@ -171,6 +196,7 @@ mod tests {
         for (seconds, is_down, is_rejected, expected, calls) in [
             (0, false, false, "Basic t1", 1),
             (3599, false, false, "Basic t1", 1),
+            (3600, false, false, "Basic t1", 2),
             (3600, false, false, "Basic t2", 2),
             (3601, false, true, "Basic t2", 2),
             (3630, false, false, "Basic t3", 3),
@@ -190,6 +216,7 @@ mod tests {
                 first.ends_with(expected) && first == second,
                 "{seconds}: {first}"
             );
+            ecr.renewal.finished().await;
             assert_eq!(api.calls.load(Ordering::Relaxed), calls, "{seconds}");
         }
     }

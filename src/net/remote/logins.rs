@@ -75,6 +75,16 @@ impl Remote {
             .inspect_err(|error| self.breaker.set_last_error(Some(error.clone())))
     }
 
+    /// Returns the name of the cloud API for which requests are waiting, if they are. The registry
+    /// is then not the cause of their delay.
+    pub(crate) fn awaited_api(&self) -> Option<String> {
+        match (&self.ecr, &self.acr) {
+            (Some(ecr), _) => ecr.awaited_api(),
+            (_, Some(acr)) => acr.awaited_api(),
+            (None, None) => None,
+        }
+    }
+
     /// Responds to a challenge from `url`, and returns the value of the Authorization header.
     pub(super) async fn log_in(
         &self,

@@ -27,6 +27,11 @@ const MAX_REFERRERS: usize = 100;
 const MAX_CONCURRENT_FETCHES: usize = 4;
 
 fn still_listing(origin: &Origin) -> Error {
+    if let Some(api) = origin.remote.awaited_api() {
+        return Error::Unavailable(format!(
+            "{api} has not responded yet; try again in a moment"
+        ));
+    }
     let host = &origin.upstream.settings.host;
     Error::Unavailable(format!(
         "{host} has not sent the complete list yet; try again in a moment"

@@ -186,6 +186,13 @@ impl Origin {
         format!("{} {} {item}", self.generation, self.repository)
     }
 
+    /// Returns the service to name when a request is slow: the upstream, or the cloud API that has
+    /// yet to issue its password.
+    pub(super) fn awaited_service(&self) -> String {
+        let api = self.remote.awaited_api();
+        api.unwrap_or_else(|| self.upstream.settings.host.clone())
+    }
+
     /// Returns this origin for an update whose waiters follow `activity`.
     pub(super) fn tracked_by(&self, activity: &Activity) -> Origin {
         Origin {

@@ -148,12 +148,7 @@ impl UpstreamCache {
         let is_valid = |check: &Range<Instant>| {
             check.end >= arrived_at || arrived_at.duration_since(check.start) < ttl
         };
-        let silence = || {
-            format!(
-                "{} has not responded in time",
-                origin.upstream.settings.host
-            )
-        };
+        let silence = || format!("{} has not responded in time", origin.awaited_service());
         let reason = loop {
             let moved = match update.progress.borrow_and_update().clone() {
                 Progress::Finished(outcome) => return Ok(ControlFlow::Continue(outcome)),
@@ -271,10 +266,13 @@ impl UpstreamCache {
             Some(Progress::Finished(Some(error))) => Err(shared_error(&error)),
             Some(Progress::Fetched(_)) if must_record => Err(not_recorded(&origin)),
             Some(Progress::Fetched(manifest)) => Ok(Lookup::Unrecorded(origin, manifest)),
-            _ => Err(Error::Unavailable(format!(
-                "{} has not sent {} yet; try again later",
-                origin.upstream.settings.host, origin.repository
-            ))),
+            _ => Err(Error::Unavailable(match origin.remote.awaited_api() {
+                Some(api) => format!("{api} has not responded yet; try again later"),
+                None => format!(
+                    "{} has not sent {} yet; try again later",
+                    origin.upstream.settings.host, origin.repository
+                ),
+            })),
         }
     }
 }
