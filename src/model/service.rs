@@ -113,22 +113,26 @@ pub(crate) struct UnexplainedErrors {
     pub last_cause: String,
 }
 
+/// Where the failure of a request came from.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum FailureOrigin {
+    ThisNode,
+    /// The request waited in vain for another node.
+    Peer,
+}
+
 /// The server errors of a node that its conditions explain.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Explained {
-    pub pulls: bool,
-    pub pushes: bool,
-    /// Whether any request may fail with a status other than 500.
-    pub unavailability: bool,
+    pub failures: Vec<(Requests, FailureOrigin)>,
+    /// The subjects of the outages in the cluster. A change means that a failover may be running.
+    pub outages: BTreeSet<String>,
 }
 
 impl Explained {
-    /// Returns whether all errors of these requests are explained.
-    pub fn covers(self, requests: Requests) -> bool {
-        match requests {
-            Requests::Pulls => self.pulls,
-            Requests::Pushes => self.pushes,
-        }
+    /// Returns whether these failures are explained.
+    pub fn covers(&self, requests: Requests, origin: FailureOrigin) -> bool {
+        self.failures.contains(&(requests, origin))
     }
 }
 

@@ -9,6 +9,7 @@ use crate::consensus;
 use crate::model::access::Action;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::proto::state::v1 as pb;
+use crate::model::service::FailureOrigin;
 use crate::model::space;
 use crate::util::durability;
 use crate::util::volume::Stalled;
@@ -55,9 +56,18 @@ pub enum Error {
     /// The client exceeded one of its limits (429).
     #[error("{0}")]
     TooMany(String),
-    /// A temporary failure, such as a lost quorum or unreachable holders (503 with `Retry-After`).
+    /// A temporary failure (503 with `Retry-After`) that counts against this node. To recognize every
+    /// kind of temporary failure, use [`Error::is_unavailable`].
     #[error("{0}")]
     Unavailable(String),
+    /// Like `Unavailable`, but the request waited in vain for another node: the leader, a holder of a
+    /// blob or a receiver of a replica.
+    #[error("{0}")]
+    WaitedForPeer(String),
+    /// Like `Unavailable`, but not the failure of any node. For example, this one is draining or
+    /// stopping, the client's requests conflict, or the blob is known to have no replica.
+    #[error("{0}")]
+    Declined(String),
     /// The client disconnected while it sent the request body.
     #[error("the request body ended early")]
     ClientGone(#[source] io::Error),
@@ -87,6 +97,23 @@ fn action_verb(action: Action) -> &'static str {
 impl Error {
     pub(super) fn internal(error: impl Into<Box<dyn std::error::Error + Send + Sync>>) -> Error {
         Error::Internal(error.into())
+    }
+
+    /// Returns whether the failure is temporary, wherever it came from.
+    pub(crate) fn is_unavailable(&self) -> bool {
+        matches!(
+            self,
+            Error::Unavailable(_) | Error::WaitedForPeer(_) | Error::Declined(_)
+        )
+    }
+
+    /// Returns where a server error came from, or `None` if it is not the failure of any node.
+    pub(crate) fn origin(&self) -> Option<FailureOrigin> {
+        match self {
+            Error::Declined(_) => None,
+            Error::WaitedForPeer(_) => Some(FailureOrigin::Peer),
+            _ => Some(FailureOrigin::ThisNode),
+        }
     }
 
     /// Returns the message for the log, which includes the cause that clients do not get.
@@ -125,11 +152,12 @@ impl From<Stalled> for Error {
 impl From<consensus::Error> for Error {
     fn from(error: consensus::Error) -> Error {
         match error {
-            consensus::Error::Unavailable(_)
-            | consensus::Error::OutcomeUnknown
-            | consensus::Error::NotRaised { .. } => Error::Unavailable(error.to_string()),
+            consensus::Error::Unavailable(_) | consensus::Error::OutcomeUnknown => {
+                Error::WaitedForPeer(error.to_string())
+            }
+            consensus::Error::NotRaised { .. } => Error::Unavailable(error.to_string()),
             consensus::Error::Stopping => {
-                Error::Unavailable("this node is stopping; use another region".to_owned())
+                Error::Declined("this node is stopping; use another region".to_owned())
             }
             consensus::Error::NoRoom { .. } => Error::DiskFull,
             consensus::Error::Io(error) => Error::from(error),
@@ -151,7 +179,7 @@ impl From<pb::Refused> for Error {
             | pb::Reason::Quota
             | pb::Reason::Held => Error::Denied(refused.message),
             pb::Reason::RequestSettled => {
-                Error::Unavailable("this write was already abandoned; try again".to_owned())
+                Error::WaitedForPeer("this write was already abandoned; try again".to_owned())
             }
             pb::Reason::Invalid
             | pb::Reason::NameTaken

@@ -70,7 +70,7 @@ pub(crate) use repository::client::ClientRequest;
 pub(crate) use repository::copy::CopyRequest;
 pub(crate) use repository::handle::Repository;
 pub(crate) use repository::reports::Report;
-pub(crate) use server_errors::{FailedRequest, RequestStep, ServerErrors};
+pub(crate) use server_errors::{FailedRequest, RequestStep};
 pub(crate) use start::Parts;
 pub(crate) use storage::ownership::region_state;
 pub(crate) use types::{BlobBody, ManifestPut, Precondition, PutManifest, Source};

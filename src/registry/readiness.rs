@@ -27,7 +27,7 @@ impl Registry {
     /// Fails if the node is about to stop, and could not finish a new upload or download.
     pub(crate) fn check_starts_transfers(&self) -> Result<(), Error> {
         match self.inner.closes_at.get() {
-            Some(at) if *at <= Instant::now() => Err(Error::Unavailable(
+            Some(at) if *at <= Instant::now() => Err(Error::Declined(
                 "this node is shutting down; try again, or use another region".to_owned(),
             )),
             _ => Ok(()),

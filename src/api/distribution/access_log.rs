@@ -60,7 +60,7 @@ impl Drop for AccessLogEntry {
     fn drop(&mut self) {
         if let Some(outcome) = self.outcome.take().filter(|_| !self.is_background) {
             let client = (self.client.map(|it| it.ip()), self.account.as_str());
-            outcome.record((self.id, self.route, self.status), client);
+            outcome.record((self.id, self.route, self.status), &self.repository, client);
         }
         let AccessLogEntry {
             id,

@@ -133,11 +133,9 @@ pub fn unavailable(denied: Denied) -> Failure {
     }
 }
 
-/// Returns the 503 of a login that cannot be checked now.
+/// Returns the 503 of a login that cannot be checked now. Its causes have conditions of their own.
 fn not_yet(message: String) -> Failure {
-    let mut failure = Failure::from(registry::Error::Unavailable(message));
-    failure.is_from_login = true;
-    failure
+    Failure::from(registry::Error::Declined(message))
 }
 
 /// Builds the response to a failed login, and records the failure in the audit log.

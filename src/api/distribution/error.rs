@@ -14,6 +14,7 @@ use crate::api::distribution::query::PageInvalid;
 use crate::api::distribution::range::uploaded_range;
 use crate::auth::login_history::Lapsed;
 use crate::model::oci::{AlgorithmInvalid, Digest, DigestInvalid, TagInvalid};
+use crate::model::service::FailureOrigin;
 use crate::model::topology::RegionName;
 use crate::registry;
 use crate::util::request_id::RequestId;
@@ -34,8 +35,8 @@ pub struct Failure {
     cause: Option<String>,
     /// The credential behind a 401, if it recently worked.
     pub(super) lapsed: Option<Box<Lapsed>>,
-    /// Whether authentication has refused the request, for example for lack of an identity provider.
-    pub(super) is_from_login: bool,
+    /// Where a server error came from. It is `None` if no node has failed, as for a deliberate refusal.
+    pub(super) origin: Option<FailureOrigin>,
 }
 
 impl Failure {
@@ -48,7 +49,7 @@ impl Failure {
             headers: Box::default(),
             cause: None,
             lapsed: None,
-            is_from_login: false,
+            origin: Some(FailureOrigin::ThisNode),
         }
     }
 
@@ -88,7 +89,7 @@ impl Failure {
         self.cause.as_ref().unwrap_or(&self.message).clone()
     }
 
-    /// Returns whether a fault of this node has caused the failure.
+    /// Returns whether the failure is a bug or an I/O error, which no other system can have caused.
     pub(super) fn is_internal(&self) -> bool {
         self.cause.is_some() || self.status == StatusCode::INTERNAL_SERVER_ERROR
     }
@@ -159,13 +160,17 @@ impl From<registry::Error> for Failure {
             Error::BlobInUse => (StatusCode::METHOD_NOT_ALLOWED, "UNSUPPORTED"),
             Error::Denied(_) | Error::NotAllowed { .. } => (StatusCode::FORBIDDEN, "DENIED"),
             Error::TooMany(_) => (StatusCode::TOO_MANY_REQUESTS, "TOOMANYREQUESTS"),
-            Error::Unavailable(_) | Error::UnreadableReplica(_) => {
-                (StatusCode::SERVICE_UNAVAILABLE, "UNAVAILABLE")
-            }
+            Error::Unavailable(_)
+            | Error::WaitedForPeer(_)
+            | Error::Declined(_)
+            | Error::UnreadableReplica(_) => (StatusCode::SERVICE_UNAVAILABLE, "UNAVAILABLE"),
             Error::DiskFull => (StatusCode::INSUFFICIENT_STORAGE, "UNAVAILABLE"),
             Error::Internal(_) => (StatusCode::INTERNAL_SERVER_ERROR, "UNKNOWN"),
         };
-        let failure = Failure::new(status, code, error.to_string());
+        let failure = Failure {
+            origin: error.origin(),
+            ..Failure::new(status, code, error.to_string())
+        };
         match &error {
             Error::UploadOffset { expected } => {
                 failure.with_header(header::RANGE, headers::value(uploaded_range(*expected)))
@@ -183,9 +188,10 @@ impl From<registry::Error> for Failure {
                 let details = digests.iter().map(detail).collect();
                 Failure { details, ..failure }
             }
-            Error::Unavailable(_) | Error::TooMany(_) => {
-                failure.with_header(header::RETRY_AFTER, RETRY_AFTER)
-            }
+            Error::Unavailable(_)
+            | Error::WaitedForPeer(_)
+            | Error::Declined(_)
+            | Error::TooMany(_) => failure.with_header(header::RETRY_AFTER, RETRY_AFTER),
             Error::UnreadableReplica(_) => Failure {
                 cause: Some(error_chain(&error)),
                 ..failure.with_header(header::RETRY_AFTER, RETRY_AFTER)
@@ -300,6 +306,8 @@ mod tests {
             ),
             (Error::TooMany("x".into()), 429, "TOOMANYREQUESTS"),
             (Error::Unavailable("x".into()), 503, "UNAVAILABLE"),
+            (Error::WaitedForPeer("x".into()), 503, "UNAVAILABLE"),
+            (Error::Declined("x".into()), 503, "UNAVAILABLE"),
             (Error::DiskFull, 507, "UNAVAILABLE"),
             (Error::Internal(Box::new(io())), 500, "UNKNOWN"),
         ] {
@@ -338,7 +346,25 @@ mod tests {
         let failure = Failure::from(Error::UnreadableReplica(source));
         assert_eq!(failure.status(), StatusCode::SERVICE_UNAVAILABLE);
         assert!(failure.is_internal() && failure.describe().ends_with("permission denied"));
-        assert!(!Failure::from(Error::Unavailable("r3 is down".into())).is_internal());
+        assert!(!Failure::from(Error::WaitedForPeer("r3 is down".into())).is_internal());
+    }
+
+    #[test]
+    fn a_failure_comes_from_this_node_unless_its_type_says_otherwise() {
+        use FailureOrigin::{Peer, ThisNode};
+
+        use crate::consensus::Error::{OutcomeUnknown, Stopping};
+
+        let disk = std::io::Error::from(std::io::ErrorKind::ResourceBusy);
+        for (error, origin) in [
+            (Error::from(disk), Some(ThisNode)),
+            (Error::DiskFull, Some(ThisNode)),
+            (Error::from(OutcomeUnknown), Some(Peer)),
+            (Error::from(Stopping), None),
+        ] {
+            let failure = Failure::from(error);
+            assert_eq!(failure.origin, origin, "{failure:?}");
+        }
     }
 
     #[test]

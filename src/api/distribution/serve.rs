@@ -98,7 +98,7 @@ async fn serve(
         };
         result.unwrap_or_else(|mut failure| {
             if let Some(outcome) = &mut log_entry.outcome {
-                outcome.see_failure(registry, &log_entry.repository, &failure);
+                outcome.see_failure(&failure);
             }
             log_entry.cause = failure.take_cause();
             failure.name_region(registry.region());

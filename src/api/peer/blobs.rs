@@ -54,7 +54,7 @@ fn error_response(error: Error) -> ErrorResponse {
             StatusCode::CONFLICT
         }
         Error::DiskFull => StatusCode::INSUFFICIENT_STORAGE,
-        Error::Unavailable(_) => StatusCode::SERVICE_UNAVAILABLE,
+        _ if error.is_unavailable() => StatusCode::SERVICE_UNAVAILABLE,
         Error::ClientGone(_) => StatusCode::BAD_REQUEST,
         _ => StatusCode::INTERNAL_SERVER_ERROR,
     };

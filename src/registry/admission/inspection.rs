@@ -129,7 +129,7 @@ impl Repository {
             let work = async move {
                 let read = timeout(READ_TIMEOUT, repository.read_inspection(&manifest));
                 let read = stop.run_until_cancelled(read).await;
-                let stopping = || Error::Unavailable("this node is shutting down".to_owned());
+                let stopping = || Error::Declined("this node is shutting down".to_owned());
                 let inspection = read.ok_or_else(stopping)?.map_err(timed_out)??;
                 *slot = Some(inspection);
                 repository.record_inspection(&manifest, &digest, inspection)?;

@@ -269,7 +269,7 @@ impl Links {
     /// Has a node with the file promise to retain a blob for an upcoming push. Returns `false` if
     /// the client must upload the blob.
     ///
-    /// Retries within the budget while no node can decide, and then fails with `Unavailable`.
+    /// Retries within the budget while no node can decide, and then fails with `WaitedForPeer`.
     pub async fn promise(
         self: &Arc<Self>,
         repository: &RepositoryName,
@@ -282,7 +282,7 @@ impl Links {
                 return Ok(promised);
             }
             if budget.is_spent() {
-                return Err(Error::Unavailable(format!(
+                return Err(Error::WaitedForPeer(format!(
                     "region {} has been without a leader for too long to guarantee that blob \
                      {digest} is retained for a push; try again when `roadstead status` shows a \
                      leader",

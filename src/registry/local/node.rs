@@ -95,7 +95,7 @@ impl LocalNode {
             Ok(index) => Ok(index),
             Err(WriteError::Failed(error)) => Err(error.into()),
             Err(WriteError::Refused(refusal, _)) => Err(refusal.into()),
-            Err(WriteError::NotApplied(_)) => Err(Error::Unavailable(
+            Err(WriteError::NotApplied(_)) => Err(Error::WaitedForPeer(
                 "outcome unknown: the write may still take effect".to_owned(),
             )),
         }
@@ -170,7 +170,7 @@ impl LocalNode {
     pub fn check_accepts_pushes(&self) -> Result<(), Error> {
         match self.drain_record()? {
             Some(record) if record.has_drained(self.view().log_time_ms()?) => {
-                Err(Error::Unavailable(format!(
+                Err(Error::Declined(format!(
                     "region {} is draining and no longer accepts pushes; push to another region",
                     record.region
                 )))

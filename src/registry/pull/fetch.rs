@@ -230,7 +230,7 @@ impl BlobFetcher {
             tokio::select! {
                 result = self.transfer_from_holders(&download) => result?,
                 () = self.node.tasks.stopped() => {
-                    return Err(Error::Unavailable("this node is stopping".to_owned()));
+                    return Err(Error::Declined("this node is stopping".to_owned()));
                 }
             }
         }
@@ -242,7 +242,7 @@ impl BlobFetcher {
             if let Some(origin) = origin.filter(|_| is_new) {
                 return Err(not_cached(digest, origin));
             }
-            return Err(Error::Unavailable(format!(
+            return Err(Error::WaitedForPeer(format!(
                 "no reachable region has a complete replica of {digest}"
             )));
         }

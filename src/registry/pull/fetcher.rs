@@ -229,6 +229,16 @@ impl BlobFetcher {
             _ => Ok(()),
         }
     }
+
+    /// Returns the error for a read that has spent its budget. A blob without any replica has a
+    /// condition of its own, and says nothing about the other pulls through this node.
+    pub(super) fn read_timed_out(&self, digest: &Digest) -> Error {
+        let error = holders_unreachable(digest);
+        match self.node.holders(digest) {
+            Ok(holders) if holders.is_empty() => Error::Declined(error.to_string()),
+            _ => error,
+        }
+    }
 }
 
 /// The running fetches and the suspect holders.
@@ -321,6 +331,7 @@ impl Fetch {
             (Ok(FetchStatus::Stored), _) => Ok(()),
             (Ok(FetchStatus::DiskFull), _) => Err(Error::DiskFull),
             (Ok(FetchStatus::Stalled), _) => Err(Stalled.into()),
+            (Ok(FetchStatus::Failed), Some(reason)) => Err(Error::WaitedForPeer(reason.clone())),
             (_, Some(reason)) => Err(Error::Unavailable(reason.clone())),
             (_, None) => Err(Error::Unavailable("the fetch was canceled".to_owned())),
         }
@@ -353,7 +364,7 @@ impl FetchStatus {
 
 /// Returns the error for a read that found no responsive holder within its budget.
 pub(super) fn holders_unreachable(digest: &Digest) -> Error {
-    Error::Unavailable(format!(
+    Error::WaitedForPeer(format!(
         "the regions that store {digest} are unreachable or cannot read it; check \
          `roadstead status` for a region that is down, a failing bucket or a lost blob"
     ))

@@ -427,13 +427,14 @@ impl BlobFetcher {
                     let first = stream::iter(first.map(Ok));
                     return Ok((source, Box::pin(first.chain(rest(blob)))));
                 }
-                Ok(Err(Error::Unavailable(_) | Error::DigestMismatch(_))) | Err(_) => {}
+                Ok(Err(error)) if error.is_unavailable() => {}
+                Ok(Err(Error::DigestMismatch(_))) | Err(_) => {}
                 Ok(Err(error)) => return Err(error),
             }
             failures += 1;
             self.check_upstream_read(digest, scope.origin, failures, budget)?;
             if budget.is_spent() {
-                return Err(holders_unreachable(digest));
+                return Err(self.read_timed_out(digest));
             }
             waiting.get_or_insert_with(|| self.node.metrics.hold());
             tokio::time::sleep(RETRY_INTERVAL.min(budget.remaining())).await;

@@ -21,7 +21,7 @@ use crate::model::oci::Digest;
 use crate::registry::error::Error;
 use crate::registry::pull::fetch::{LocalCopy, Purpose, Scope};
 use crate::registry::pull::fetcher::{
-    BlobFetcher, Fetch, FetchStatus, HELD_BACK_BYTES, RETRY_INTERVAL, holders_unreachable,
+    BlobFetcher, Fetch, FetchStatus, HELD_BACK_BYTES, RETRY_INTERVAL,
 };
 use crate::registry::types::Source;
 use crate::registry::upstream::origin::{Origin, upstream_error};
@@ -158,7 +158,7 @@ impl BlobFetcher {
             }
             self.check_upstream_read(digest, origin, failures, budget)?;
             if budget.is_spent() {
-                return Err(holders_unreachable(digest));
+                return Err(self.read_timed_out(digest));
             }
             waiting.get_or_insert_with(|| self.node.metrics.hold());
             tokio::time::sleep(RETRY_INTERVAL.min(budget.remaining())).await;
@@ -243,7 +243,8 @@ impl BlobFetcher {
                                 bytes = rest;
                                 bytes.next().await?
                             }
-                            Err(error) => Err(io::Error::other(error)),
+                            // The type is dropped, because the failure began with this node's replica.
+                            Err(error) => Err(io::Error::other(error.to_string())),
                         };
                     }
                     let offset = offset + chunk.as_ref().map_or(0, |chunk| chunk.len() as u64);
@@ -359,7 +360,9 @@ impl Reader {
         Err(match ended.map(|status| *status) {
             Ok(FetchStatus::DiskFull) => io::ErrorKind::StorageFull.into(),
             Ok(FetchStatus::Stalled | FetchStatus::LocalError) => Stalled.into(),
-            _ => io::Error::other("the transfer from another region failed"),
+            _ => io::Error::other(Error::WaitedForPeer(
+                "the transfer from another region failed".to_owned(),
+            )),
         })
     }
 }

@@ -70,7 +70,9 @@ impl BlobFetcher {
             bytes = Box::pin(self.retry_store(digest, range.clone())), if is_in_bucket => Ok(local(bytes)),
         };
         match (read, disk_error) {
-            (Err(Error::Unavailable(_)), Some(error)) => Err(Error::UnreadableReplica(error)),
+            (Err(failed), Some(error)) if failed.is_unavailable() => {
+                Err(Error::UnreadableReplica(error))
+            }
             (read, _) => read,
         }
     }

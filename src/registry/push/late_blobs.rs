@@ -67,7 +67,7 @@ impl ManifestWriter {
                         tracing::info!(%repository, %manifest, "linked blobs that arrived after their manifest")
                     }
                     // No quorum, or no other region: the next round tries again.
-                    Err(error @ Error::Unavailable(_)) => return Err(error),
+                    Err(error) if error.is_unavailable() => return Err(error),
                     Err(error) => {
                         tracing::debug!(%repository, %manifest, %error, "failed to link blobs that arrived after their manifest")
                     }

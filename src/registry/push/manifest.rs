@@ -90,7 +90,7 @@ impl ManifestWriter {
     ///
     /// Fails if a blob is absent without permission, unless the manifest comes from an upstream.
     /// While an unresponsive region may have promised an absent blob to this push (A8), retries within
-    /// the budget and then fails with `Unavailable`, even under `sparse=allow`.
+    /// the budget and then fails with `WaitedForPeer`, even under `sparse=allow`.
     async fn readable_blobs(
         &self,
         repository: &RepositoryName,
@@ -138,7 +138,7 @@ impl ManifestWriter {
             }
             if budget.is_spent() {
                 let regions: Vec<String> = unresponsive.iter().map(ToString::to_string).collect();
-                return Err(Error::Unavailable(format!(
+                return Err(Error::WaitedForPeer(format!(
                     "no reachable region has {} in {repository}, but an unreachable region ({}) \
                      may have it; push again when `roadstead status` shows that region is up, or \
                      upload the missing content",
@@ -320,7 +320,7 @@ impl ManifestWriter {
                 .replicator
                 .gather_receipts(&name, &present, index, ack, wait);
             let gathered = match gather.await {
-                Err(Error::Unavailable(_)) if is_pull && !present.is_empty() => {
+                Err(error) if error.is_unavailable() && is_pull && !present.is_empty() => {
                     command.absent.extend(present.iter().map(digest_of));
                     present.clear();
                     continue;
@@ -371,7 +371,7 @@ impl ManifestWriter {
                     tracing::info!(%digest, "replica receipts expired before the push was committed; renewing them");
                 }
                 Err(WriteError::NotApplied(_)) => {
-                    return Err(Error::Unavailable(
+                    return Err(Error::WaitedForPeer(
                         "outcome unknown: the push may still take effect".to_owned(),
                     ));
                 }

@@ -206,7 +206,7 @@ impl Replicator {
 
     /// Collects receipts until every blob has them from `ack` regions: from this node, from peers
     /// that have the blob, and from regions that it is sent to now. Under `on-unmet=accept`, the
-    /// reachable regions suffice. Fails with `Unavailable` when the wait is over.
+    /// reachable regions suffice. Fails with a temporary error when the wait is over.
     ///
     /// `index` is the log index at which the repository was allowed to read the blobs.
     pub(super) async fn gather_receipts(
@@ -321,12 +321,16 @@ impl Replicator {
                 let accept = self.node.view().policy(&repository.into())?.accept_unmet;
                 let remedy = on_unmet_remedy(accept.value, accept.from.as_deref())
                     .filter(|_| would_be_accepted);
-                return Err(Error::Unavailable(format!(
+                let message = format!(
                     "{} of {} blobs are stored in fewer than {needed} regions: {reason}{}",
                     missing.len(),
                     blobs.len(),
                     remedy.unwrap_or_default()
-                )));
+                );
+                return Err(match is_store_up && !is_stalled {
+                    true => Error::WaitedForPeer(message),
+                    false => Error::Unavailable(message),
+                });
             }
             waiting.get_or_insert_with(|| self.node.metrics.hold());
             let delay = if in_flight.is_empty() {

@@ -164,7 +164,7 @@ impl Replicator {
                 && upload.transfers.iter().all(has_stopped)
                 && !upload.has_receipt()
             {
-                return Err(Error::Unavailable(format!(
+                return Err(Error::WaitedForPeer(format!(
                     "failed to store the blob in any region that is eligible for replicas of {}; \
                      push again when `roadstead status` shows that one is up",
                     upload.repository

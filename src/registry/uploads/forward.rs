@@ -152,7 +152,7 @@ impl Uploads {
         let address = self.node.peers.address(owner);
         let region = address.map_or_else(|| owner.to_string(), |(region, _)| region.to_string());
         tracing::info!(%region, %error, "failed to forward an upload to the node that owns it");
-        Error::Unavailable(format!(
+        Error::WaitedForPeer(format!(
             "the upload belongs to region {region}, which is unreachable from this node; query \
              the upload's offset and resume, or restart the upload"
         ))
@@ -178,7 +178,7 @@ pub(crate) fn decode_answer(answer: peer::UploadAnswer) -> Result<u64, Error> {
         Why::ClientGone => Error::ClientGone(std::io::Error::other(message)),
         Why::DiskFull => Error::DiskFull,
         Why::Denied => Error::Denied(message),
-        Why::Unavailable | Why::Unspecified => Error::Unavailable(message),
+        Why::Unavailable | Why::Unspecified => Error::WaitedForPeer(message),
     })
 }
 
@@ -207,7 +207,10 @@ pub fn answer(result: Result<u64, Error>) -> Result<peer::UploadAnswer, Error> {
         Error::ClientGone(_) => Why::ClientGone,
         Error::DiskFull => Why::DiskFull,
         Error::Denied(_) => Why::Denied,
-        Error::Unavailable(_) | Error::TooMany(_) => Why::Unavailable,
+        Error::Unavailable(_)
+        | Error::WaitedForPeer(_)
+        | Error::Declined(_)
+        | Error::TooMany(_) => Why::Unavailable,
         other => return Err(other),
     };
     refused.set_why(reason);
@@ -226,7 +229,7 @@ mod tests {
             Error::UploadOffset { expected: 7 },
             Error::DigestMismatch("d".into()),
             Error::SizeMismatch("s".into()),
-            Error::Unavailable("u".into()),
+            Error::WaitedForPeer("u".into()),
             Error::Denied("quota".into()),
             Error::DiskFull,
         ] {
@@ -235,6 +238,11 @@ mod tests {
             assert_eq!(format!("{decoded:?}"), expected);
         }
         assert_eq!(decode_answer(answer(Ok(5)).unwrap()).unwrap(), 5);
+        let stalled = answer(Err(Error::Unavailable("the owner's disk".into()))).unwrap();
+        assert!(matches!(
+            decode_answer(stalled),
+            Err(Error::WaitedForPeer(_))
+        ));
         let internal = Error::internal("a disk");
         assert!(answer(Err(internal)).is_err());
     }

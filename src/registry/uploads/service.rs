@@ -167,7 +167,7 @@ impl Uploads {
             volume.check()?;
         }
         let Ok(state) = tokio::time::timeout_at(budget.deadline(), session.lock()).await else {
-            return Err(Error::Unavailable(
+            return Err(Error::Declined(
                 "another request is using this upload; query the upload's offset and resume"
                     .to_owned(),
             ));

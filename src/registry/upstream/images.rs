@@ -54,7 +54,7 @@ impl UpstreamCache {
             let is_fetched = matches!(*progress.borrow(), Progress::Fetched(_));
             let repository = origin.repository.clone();
             let image = format!("{repository} {reference}");
-            if is_fetched && let Err(error @ (Error::Unavailable(_) | Error::DiskFull)) = &updated {
+            if is_fetched && let Err(error) = &updated && (error.is_unavailable() || matches!(error, Error::DiskFull)) {
                 tracing::info!(image, %error, "failed to record an upstream manifest; will retry");
                 cache.enqueue(Job::Manifest(ImageName { repository, reference })).await;
                 return cache.updates.end(&key);
@@ -135,7 +135,7 @@ impl UpstreamCache {
         let result = self.fetch_manifest(origin, reference, progress).await;
         let is_fetched = matches!(*progress.borrow(), Progress::Fetched(_));
         match result {
-            Err(Error::Unavailable(_)) if origin.remote.is_limited() && !is_fetched => {
+            Err(error) if error.is_unavailable() && origin.remote.is_limited() && !is_fetched => {
                 self.fetch_via_peers(origin, reference).await
             }
             result => result,

@@ -67,7 +67,10 @@ fn api_error(error: Error, source: &ImageName) -> ApiError {
             format!("{source} does not exist, or you do not have permission to pull it"),
             "list tags with `roadstead image list`, or repositories with `roadstead repo list`",
         ),
-        Error::Unavailable(_) | Error::TooMany(_) => unavailable(&message),
+        Error::Unavailable(_)
+        | Error::WaitedForPeer(_)
+        | Error::Declined(_)
+        | Error::TooMany(_) => unavailable(&message),
         Error::DiskFull => {
             let hint = "check the free space with `roadstead status`";
             ApiError::new(StatusCode::INSUFFICIENT_STORAGE, "DISK_FULL", message, hint)

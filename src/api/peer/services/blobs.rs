@@ -107,8 +107,8 @@ impl Blobs for BlobsService {
     async fn compare(&self, _request: Request<pb::CompareRequest>) -> Reply<pb::CompareResponse> {
         let compared = self.registry.inventory().compare().await;
         compared.map(Response::new).map_err(|error| {
-            if let crate::registry::Error::Unavailable(reason) = error {
-                return Status::failed_precondition(reason);
+            if error.is_unavailable() {
+                return Status::failed_precondition(error.to_string());
             }
             tracing::warn!(%error, "failed to compare blob files with the metadata for a peer");
             Status::internal("this node failed to list its blob files")
