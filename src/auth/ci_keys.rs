@@ -48,7 +48,7 @@ impl Login {
                         .any(|trust| trust.jwks.is_empty())
                 })
             };
-            if issuers.is_unreachable(&url).await
+            if issuers.is_unreachable(&url)
                 && is_used()
                 && (!check.is_multiple_of(CHECKS_PER_RETRY)
                     || issuers.refresh(&url, "").await.is_err())
@@ -82,7 +82,7 @@ impl Login {
         }
         let (issuers, url) = (&self.inner.issuers, &trust.issuer);
         let fetched = issuers.get_or_discover(url, "", kid).await;
-        if issuers.is_unreachable(url).await {
+        if issuers.is_unreachable(url) {
             if let Some(recorded) = self.view().issuer_keys(url)? {
                 let keys: JwkSet = serde_json::from_slice(&recorded).map_err(io::Error::other)?;
                 if kid.is_none_or(|kid| keys.find(kid).is_some()) {

@@ -68,12 +68,11 @@ impl CacheEntry {
     fn is_fresh(&self, kid: Option<&str>) -> bool {
         let keys = &self.issuer.keys;
         let has_key = kid.map_or(!keys.keys.is_empty(), |kid| keys.find(kid).is_some());
-        let lifetime = if has_key && !self.has_failed {
-            CACHE_TTL
-        } else {
-            RETRY_INTERVAL
-        };
-        self.fetched_at.elapsed() < lifetime
+        match has_key {
+            // The loops that watch issuers and providers repeat a failed fetch.
+            true => self.has_failed || self.fetched_at.elapsed() < CACHE_TTL,
+            false => self.fetched_at.elapsed() < RETRY_INTERVAL,
+        }
     }
 
     /// Returns the cached issuer, or a retryable error if it has no keys.
@@ -88,15 +87,29 @@ impl CacheEntry {
     }
 }
 
-/// Locked during a fetch, so that concurrent requests wait for one result.
-type Slot = Arc<tokio::sync::Mutex<Option<CacheEntry>>>;
+/// The cache of one issuer.
+#[derive(Default)]
+struct Slot {
+    entry: Mutex<Option<CacheEntry>>,
+    /// Held during a fetch, so that the requests that need its result share it.
+    fetch: tokio::sync::Mutex<()>,
+}
+
+impl Slot {
+    /// Returns the cached result, unless a token signed by `kid` needs a fetch.
+    fn fresh(&self, kid: Option<&str>) -> Option<Result<Arc<Issuer>, Denied>> {
+        let entry = self.entry.locked();
+        let entry = entry.as_ref().filter(|entry| entry.is_fresh(kid));
+        entry.map(CacheEntry::issuer)
+    }
+}
 
 /// The HTTP client and cache for all issuers. Each issuer has its own lock, so an outage of one
 /// does not delay logins with another.
 pub struct Issuers {
     /// `None` if the system has no trusted CA certificates.
     http: Option<reqwest::Client>,
-    cache: Mutex<HashMap<String, Slot>>,
+    cache: Mutex<HashMap<String, Arc<Slot>>>,
 }
 
 /// Returns whether `url` may be requested on behalf of `issuer`. HTTPS is required, except for the
@@ -131,7 +144,7 @@ impl Issuers {
         }
     }
 
-    fn slot(&self, issuer: &str) -> Slot {
+    fn slot(&self, issuer: &str) -> Arc<Slot> {
         let mut cache = self.cache.locked();
         cache.entry(issuer.to_owned()).or_default().clone()
     }
@@ -209,7 +222,7 @@ impl Issuers {
     /// Fetches the issuer even if it is cached, and updates the cache on success.
     pub async fn refresh(&self, issuer: &str, ca: &str) -> Result<Arc<Issuer>, String> {
         let found = Arc::new(self.discover(issuer, ca).await?);
-        *self.slot(issuer).lock().await = Some(CacheEntry::new(found.clone()));
+        *self.slot(issuer).entry.locked() = Some(CacheEntry::new(found.clone()));
         Ok(found)
     }
 
@@ -222,11 +235,16 @@ impl Issuers {
         kid: Option<&str>,
     ) -> Result<Arc<Issuer>, Denied> {
         let slot = self.slot(issuer);
-        let mut entry = slot.lock().await;
-        if let Some(entry) = entry.as_ref().filter(|entry| entry.is_fresh(kid)) {
-            return entry.issuer();
+        if let Some(cached) = slot.fresh(kid) {
+            return cached;
         }
-        match self.discover(issuer, ca).await {
+        let _fetch = slot.fetch.lock().await;
+        if let Some(cached) = slot.fresh(kid) {
+            return cached;
+        }
+        let discovered = self.discover(issuer, ca).await;
+        let mut entry = slot.entry.locked();
+        match discovered {
             Ok(found) => entry.insert(CacheEntry::new(Arc::new(found))).issuer(),
             Err(error) => {
                 tracing::warn!(
@@ -249,8 +267,9 @@ impl Issuers {
     }
 
     /// Returns whether the latest request for the keys of `issuer` failed.
-    pub(super) async fn is_unreachable(&self, issuer: &str) -> bool {
-        let entry = self.slot(issuer).lock_owned().await;
+    pub(super) fn is_unreachable(&self, issuer: &str) -> bool {
+        let slot = self.slot(issuer);
+        let entry = slot.entry.locked();
         entry.as_ref().is_some_and(|entry| entry.has_failed)
     }
 }
@@ -293,12 +312,39 @@ mod tests {
         let mut requests = Vec::new();
         for _ in 0..3 {
             assert!(issuers.get_or_discover(issuer, "", None).await.is_err());
-            let entry = issuers.slot(issuer).lock_owned().await;
-            requests.push(entry.as_ref().unwrap().fetched_at);
+            let slot = issuers.slot(issuer);
+            requests.push(slot.entry.locked().as_ref().unwrap().fetched_at);
             tokio::time::advance(RETRY_INTERVAL / 2).await;
         }
         assert_eq!(requests[1], requests[0]);
         assert_eq!(requests[2], requests[0] + RETRY_INTERVAL);
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_known_key_does_not_wait_for_a_fetch() {
+        use futures_util::FutureExt;
+
+        let (issuers, issuer) = (Issuers::new(), "not a URL");
+        let keys = r#"{"keys": [{"kty": "RSA", "kid": "known", "n": "AQAB", "e": "AQAB"}]}"#;
+        let found = Issuer {
+            keys: serde_json::from_str(keys).unwrap(),
+            ..Issuer::default()
+        };
+        let slot = issuers.slot(issuer);
+        *slot.entry.locked() = Some(CacheEntry::new(Arc::new(found)));
+        let get = || issuers.get_or_discover(issuer, "", Some("known"));
+        let is_immediate = || get().now_or_never().is_some_and(|result| result.is_ok());
+
+        let fetch = slot.fetch.lock().await;
+        assert!(is_immediate());
+        tokio::time::advance(CACHE_TTL).await;
+        assert!(!is_immediate(), "expired keys are fetched first");
+        drop(fetch);
+
+        assert!(get().await.is_ok() && issuers.is_unreachable(issuer));
+        tokio::time::advance(RETRY_INTERVAL).await;
+        let _fetch = slot.fetch.lock().await;
+        assert!(is_immediate(), "an outage is retried in the background");
     }
 
     #[tokio::test]

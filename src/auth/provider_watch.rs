@@ -36,7 +36,7 @@ impl Login {
         for provider in self.view().providers()? {
             let last = earlier.remove(&provider.name);
             let was_failing = last.as_ref().is_some_and(|(_, error)| error.is_some());
-            if !was_failing && !self.is_suspected(&provider).await {
+            if !was_failing && !self.is_suspected(&provider) {
                 continue;
             }
             let test = match last {
@@ -65,14 +65,10 @@ impl Login {
     }
 
     /// Returns whether the latest request of a login to `provider` has failed.
-    async fn is_suspected(&self, provider: &Provider) -> bool {
+    fn is_suspected(&self, provider: &Provider) -> bool {
         match provider.settings.ldap {
             Some(_) => self.inner.ldap_outages.is_down(&provider.name),
-            None => {
-                (self.inner.issuers)
-                    .is_unreachable(&provider.settings.issuer)
-                    .await
-            }
+            None => self.inner.issuers.is_unreachable(&provider.settings.issuer),
         }
     }
 }
