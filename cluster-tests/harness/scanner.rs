@@ -32,6 +32,11 @@ pub struct ScannerState {
     pub findings: Vec<(&'static str, Value)>,
     /// The update time of the vulnerability database.
     pub updated: &'static str,
+    /// The time at which the database is due for an update.
+    pub next_update: &'static str,
+    /// The values of `updated` and `next_update` after the next scan. Like Trivy, the mock downloads a
+    /// database only then.
+    pub published: Option<(&'static str, &'static str)>,
     /// By scan ID: the report, and the number of polls that still find it pending.
     pub scans: HashMap<String, (Value, u32)>,
     /// The number of accepted scans.
@@ -82,10 +87,14 @@ pub async fn metadata(State(adapter): State<Adapter>) -> Response {
         return StatusCode::SERVICE_UNAVAILABLE.into_response();
     }
     let updated = adapter.state().updated;
+    let next_update = adapter.state().next_update;
     Json(json!({
         "scanner": {"name": "Test", "vendor": "nobody", "version": "1"},
         "capabilities": [{"type": "vulnerability"}, {"type": "sbom"}],
-        "properties": {"harbor.scanner-adapter/vulnerability-database-updated-at": updated},
+        "properties": {
+            "harbor.scanner-adapter/vulnerability-database-updated-at": updated,
+            "harbor.scanner-adapter/vulnerability-database-next-update-at": next_update,
+        },
     }))
     .into_response()
 }
@@ -129,6 +138,10 @@ pub async fn scan(State(adapter): State<Adapter>, headers: HeaderMap, body: Stri
     };
     let mut state = adapter.state();
     state.count += 1;
+    if let Some((updated, next_update)) = state.published.take() {
+        state.updated = updated;
+        state.next_update = next_update;
+    }
     let vulnerabilities = state
         .findings
         .iter()

@@ -138,6 +138,7 @@ fn render(scanners: &[Scanner]) -> String {
         None => "unknown",
         Some(status) if !status.reachable => "unreachable",
         Some(status) if status.failing => "failing",
+        Some(status) if status.old_database_at_ms.is_some() => "outdated",
         Some(_) => "ok",
     };
     let table = output::Columns::of(scanners)
@@ -156,5 +157,12 @@ fn render(scanners: &[Scanner]) -> String {
         let (name, error) = (&scanner.name, status.last_error.as_ref()?);
         Some(format!("last error of {name} at {time}: {error}\n"))
     });
-    table + &errors.collect::<String>()
+    let warnings = scanners.iter().filter_map(|scanner| {
+        let time = output::time(scanner.status.as_ref()?.old_database_at_ms?);
+        Some(format!(
+            "warning: the vulnerability database of {} dates from {time}; check that the scanner can download updates\n",
+            scanner.name
+        ))
+    });
+    table + &warnings.chain(errors).collect::<String>()
 }

@@ -344,3 +344,35 @@ async fn a_blocked_image_is_scanned_once_its_block_is_lifted() {
     expect_ok(call(&client, Method::DELETE, &path, &Value::Null).await);
     wait_for_reports(&client, "team/app", &blocked, 1, &[]).await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn an_idle_scanner_is_made_to_refresh_its_database_or_causes_a_warning() {
+    let cluster = Cluster::start_with(1, &[("ROADSTEAD_TEST__SCANNERS_EVERY", "100")]).await;
+    let (client, adapter) = (cluster.client(0), Adapter::start().await);
+    adapter.state().updated = "2020-01-01T00:00:00Z";
+    adapter.state().next_update = "2020-01-02T00:00:00Z";
+    let image = Image::small("app");
+    push(&client, "team/app", &image).await;
+    add_scanner(&client, "trivy", &adapter, "*").await;
+    let first = wait_for_reports(&client, "team/app", &image, 1, &[]).await;
+    let wait_for_warning = async |expected: bool| {
+        eventually("the status follows the database", TIMEOUT, || async {
+            let status = cluster.status(0).await?.to_string();
+            (status.contains("scanner_database_old") == expected).then_some(())
+        })
+        .await;
+    };
+    wait_for_warning(true).await;
+    let list = output_text(&roadstead(&cluster, &["scanner", "list"]));
+    assert!(
+        list.contains("outdated") && list.contains("2020-01-01"),
+        "{list}"
+    );
+
+    // Nothing is pushed, so only a refresh can make the scanner download this database.
+    let now: &'static str = jiff::Timestamp::now().to_string().leak();
+    adapter.state().findings = vec![("layer", json!({"id": "CVE-1", "severity": "Critical"}))];
+    adapter.state().published = Some((now, "2200-01-01T00:00:00Z"));
+    wait_for_reports(&client, "team/app", &image, 1, &first).await;
+    wait_for_warning(false).await;
+}

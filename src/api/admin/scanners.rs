@@ -58,6 +58,7 @@ fn describe_scanner(scanner: Scanner, statuses: &[peer::ScannerStatus]) -> types
             failed: status.failed,
             last_error: Some(status.last_error.clone()).filter(|error| !error.is_empty()),
             last_error_at_ms: Some(status.last_error_at_ms).filter(|at_ms| *at_ms > 0),
+            old_database_at_ms: Some(status.old_database_at_ms).filter(|at_ms| *at_ms > 0),
         }),
     }
 }

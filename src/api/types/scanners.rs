@@ -46,6 +46,10 @@ pub struct ScannerStatus {
     pub last_error: Option<String>,
     /// Time of `last_error` in milliseconds since the Unix epoch.
     pub last_error_at_ms: Option<u64>,
+    /// Update time of the scanner's vulnerability database in milliseconds since the Unix epoch, if
+    /// the database is at least three days old and a scan has not updated it. Otherwise null.
+    #[serde(default)]
+    pub old_database_at_ms: Option<u64>,
 }
 
 object_settings! {

@@ -10,7 +10,9 @@ use bytes::Bytes;
 use reqwest::{RequestBuilder, Response, StatusCode, Url};
 use serde::Deserialize;
 use serde_json::json;
+use tokio::sync::watch;
 
+use crate::jobs::scanning::database::parse_time;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::proto::state::v1::ScannerRecord;
 use crate::model::scanner::{Scanner, truncate};
@@ -18,8 +20,10 @@ use crate::util::http_client;
 use crate::util::remote_text::redact;
 
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(30);
-/// The time limit for one scan, long enough for a large image on a busy scanner.
+/// The time limit for one scan, without its wait in the adapter's queue.
 const SCAN_TIMEOUT: Duration = Duration::from_secs(15 * 60);
+/// The most scans that can precede one in the adapter's queue: the concurrency of all lanes.
+const MAX_SCANS_AHEAD: usize = 20;
 const MAX_RESPONSE_BYTES: usize = 64 << 20;
 const MIN_POLL_INTERVAL: Duration = Duration::from_millis(500);
 const MAX_POLL_INTERVAL: Duration = Duration::from_secs(4);
@@ -35,6 +39,8 @@ const LEGACY_REPORT_TYPE: &str =
 const SBOM_REPORT_TYPE: &str = "application/vnd.security.sbom.report+json; version=1.0";
 pub const SPDX: &str = "application/spdx+json";
 const DATABASE_UPDATED_AT: &str = "harbor.scanner-adapter/vulnerability-database-updated-at";
+const DATABASE_NEXT_UPDATE_AT: &str =
+    "harbor.scanner-adapter/vulnerability-database-next-update-at";
 
 /// The metadata that a scanner reports about itself.
 #[derive(Debug, Default, Deserialize)]
@@ -80,11 +86,16 @@ impl ScannerInfo {
             .any(|capability| capability.kind == "sbom")
     }
 
-    /// Returns the version of the scanner and its database. Images are rescanned when it changes.
+    /// Returns the version of the scanner and its database. Images are rescanned for a newer one.
     pub fn database_version(&self) -> String {
         let updated = self.properties.get(DATABASE_UPDATED_AT);
         let updated = updated.map_or("", String::as_str);
         truncate(&format!("{} {updated}", self.scanner.version))
+    }
+
+    /// Returns when the database is due for an update, in Unix milliseconds.
+    pub fn next_update_ms(&self) -> Option<u64> {
+        parse_time(self.properties.get(DATABASE_NEXT_UPDATE_AT)?)
     }
 }
 
@@ -114,6 +125,8 @@ pub struct Adapter {
     /// The HTTP client, or an error if the CA certificate is invalid. Every request then fails with
     /// that error.
     http: Result<reqwest::Client, String>,
+    /// Signals that the adapter has finished a scan.
+    finished: watch::Sender<()>,
 }
 
 /// Connects to a scanner, and returns its name and version or the reason for the failure.
@@ -133,6 +146,7 @@ impl Adapter {
         Adapter {
             credentials: STANDARD.encode(format!("{}:{password}", scanner.account_name())),
             settings: scanner.settings.clone(),
+            finished: watch::Sender::new(()),
             http: http_client::client(&scanner.settings.ca, REQUEST_TIMEOUT),
         }
     }
@@ -207,6 +221,9 @@ impl Adapter {
             loop {
                 let request = self.http.clone()?.get(url.clone());
                 let response = self.send(request.header("accept", accept)).await?;
+                if response.status() != StatusCode::FOUND {
+                    self.finished.send_replace(());
+                }
                 match response.status() {
                     StatusCode::OK => return read_body(response).await,
                     StatusCode::FOUND => {}
@@ -222,8 +239,10 @@ impl Adapter {
                 interval = (interval * 2).min(MAX_POLL_INTERVAL);
             }
         };
-        let report = tokio::time::timeout(SCAN_TIMEOUT, polling).await;
-        report.map_err(|_| "the scan timed out".to_owned())?
+        tokio::select! {
+            report = polling => report,
+            () = time_limit(self.finished.subscribe()) => Err("the scan timed out".to_owned()),
+        }
     }
 
     /// Returns the status and the start of the body of an error response, on one line.
@@ -260,6 +279,18 @@ impl Adapter {
     }
 }
 
+/// Completes when a scan has timed out. An adapter may run one scan at a time, and does not report
+/// which ones are still queued. So the time starts again whenever it finishes another scan.
+async fn time_limit(mut finished: watch::Receiver<()>) {
+    for _ in 0..MAX_SCANS_AHEAD {
+        let progress = tokio::time::timeout(SCAN_TIMEOUT, finished.changed());
+        if progress.await.is_err() {
+            return;
+        }
+    }
+    tokio::time::sleep(SCAN_TIMEOUT).await;
+}
+
 async fn read_body(response: Response) -> Result<Bytes, String> {
     http_client::read_body(response, MAX_RESPONSE_BYTES)
         .await
@@ -281,11 +312,36 @@ mod tests {
             },
             credentials: "c2Nhbm5lcg==".to_owned(),
             http: Err(String::new()),
+            finished: watch::Sender::new(()),
         };
         assert_eq!(
             adapter.redact("Basic c2Nhbm5lcg==, rst_secret and adapter-token failed"),
             "Basic [redacted], [redacted] and [redacted] failed"
         );
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn the_time_limit_excludes_the_adapters_queue_but_is_bounded() {
+        let second = Duration::from_secs(1);
+        for (others, scan_time) in [
+            (0, Duration::ZERO),
+            (MAX_SCANS_AHEAD, SCAN_TIMEOUT - second),
+            (MAX_SCANS_AHEAD + 5, Duration::ZERO),
+        ] {
+            let finished = watch::Sender::new(());
+            let mut limit = Box::pin(time_limit(finished.subscribe()));
+            for _ in 0..others {
+                assert!(tokio::time::timeout(scan_time, &mut limit).await.is_err());
+                finished.send_replace(());
+            }
+            let early = tokio::time::timeout(SCAN_TIMEOUT - second, &mut limit);
+            assert!(early.await.is_err(), "{others}");
+            if others >= MAX_SCANS_AHEAD {
+                finished.send_replace(());
+            }
+            let late = tokio::time::timeout(2 * second, &mut limit);
+            assert!(late.await.is_ok(), "{others}");
+        }
     }
 
     #[test]

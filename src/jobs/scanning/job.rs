@@ -13,9 +13,11 @@ use crate::jobs::scanning::addresses::Discovery;
 use crate::jobs::scanning::scan::Context;
 use crate::jobs::scanning::sweep::Criteria;
 use crate::jobs::scanning::worker::Worker;
+use crate::model::conditions::codes;
 use crate::model::proto::peer::v1::ScannerStatus;
 use crate::model::proto::state::v1::ScannerRecord;
 use crate::model::scanner::Scanner;
+use crate::model::timestamp;
 use crate::registry::Registry;
 use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;
@@ -75,6 +77,26 @@ impl Scanning {
     }
 }
 
+/// Returns the warning about the scanners whose database is old, if there are any.
+fn old_database_warning(statuses: &[ScannerStatus]) -> Option<String> {
+    let old = statuses
+        .iter()
+        .filter(|status| status.old_database_at_ms > 0);
+    let old = Vec::from_iter(old.map(|status| {
+        let time = timestamp::format_seconds(status.old_database_at_ms).unwrap_or_default();
+        format!(
+            "the vulnerability database of scanner {} dates from {time}",
+            status.name
+        )
+    }));
+    (!old.is_empty()).then(|| {
+        format!(
+            "{}; scans miss newer vulnerabilities until the scanner can download an update",
+            old.join(", and ")
+        )
+    })
+}
+
 impl Job for Scanning {
     const NAME: &'static str = "scanning";
     const NEEDS_REGISTRY: bool = true;
@@ -107,6 +129,10 @@ impl Job for Scanning {
         let errors: Vec<_> = failing
             .map(|status| format!("scanner {}: {}", status.name, status.last_error))
             .collect();
+        let warning = old_database_warning(&statuses);
+        metadata
+            .findings()
+            .set_notice(codes::SCANNER_DATABASE_OLD, warning);
         metadata.scanner_metrics().set(statuses);
         if errors.is_empty() {
             return Ok(());
@@ -117,6 +143,10 @@ impl Job for Scanning {
 
 impl Drop for Scanning {
     fn drop(&mut self) {
-        self.context.metadata.scanner_metrics().set(Vec::new());
+        let metadata = &self.context.metadata;
+        metadata.scanner_metrics().set(Vec::new());
+        metadata
+            .findings()
+            .set_notice(codes::SCANNER_DATABASE_OLD, None);
     }
 }

@@ -9,10 +9,12 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
+use crate::jobs::scanning::database::is_newer;
 use crate::jobs::scanning::queue::{Image, Lane};
 use crate::model::oci::{Algorithm, Digest, Manifest};
 use crate::model::scanner::Scanner;
 use crate::state::View;
+use crate::util::clock::wall_ms;
 
 const PAGE_SIZE: usize = 256;
 
@@ -20,7 +22,7 @@ const PAGE_SIZE: usize = 256;
 #[derive(Clone)]
 pub struct Criteria {
     pub scanner: Arc<Scanner>,
-    /// The version of the scanner's database, once it is known.
+    /// The newest database version that the scanner has reported, once there is one.
     pub database: Option<String>,
     /// A hash of the scanner's URL.
     pub adapter_hash: u64,
@@ -51,8 +53,9 @@ impl Criteria {
             view.scanned_with(&image.digest, &self.scanner.name)?
         {
             let current = self.database.as_ref();
-            let is_outdated = current
-                .is_some_and(|value| *value != database || adapter_hash != self.adapter_hash);
+            let is_outdated = current.is_some_and(|value| {
+                is_newer(value, &database, wall_ms()) || adapter_hash != self.adapter_hash
+            });
             return Ok(is_outdated.then_some(Lane::Rescan));
         }
         let stored = view.manifest(&image.repository, &image.digest)?;

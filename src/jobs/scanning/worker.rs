@@ -17,7 +17,9 @@ use tokio::time::Instant;
 
 use crate::jobs::scanning::addresses::Choice;
 use crate::jobs::scanning::client::{Adapter, ScannerInfo};
+use crate::jobs::scanning::database::{is_newer, is_old, updated_at_ms};
 use crate::jobs::scanning::queue::{Image, Lane, Queue, Task};
+use crate::jobs::scanning::refresh::{Attempt, Refresh};
 use crate::jobs::scanning::scan::{Context, Outcome, Scan, is_due};
 use crate::jobs::scanning::sweep::{Criteria, Sweep};
 use crate::model::proto::peer::v1::ScannerStatus;
@@ -31,10 +33,13 @@ const FIRST_PROBE_DELAY: Duration = Duration::from_secs(2);
 const MAX_PROBE_DELAY: Duration = Duration::from_secs(10);
 /// The delay until a sweep collects the failed images that did not fit the queue.
 const RESWEEP_DELAY: Duration = Duration::from_secs(3600);
+/// The delay between two checks for a due database update, in probe intervals.
+const PROBES_PER_REFRESH: u32 = 15;
 
-/// The completion of a probe (a request for the scanner's metadata) or of a scan.
+/// The completion of a probe (a request for the scanner's metadata), a refresh or a scan.
 enum Event {
     Probed(Result<ScannerInfo, String>),
+    Refreshed(io::Result<Option<Attempt>>),
     Finished(Box<Scan>, Outcome),
 }
 
@@ -58,6 +63,13 @@ pub struct Worker {
     /// The time of the next probe, or `None` while a probe is in flight.
     probe_at: Option<Instant>,
     probe_failures: u32,
+    /// The earliest time of the next refresh, or `None` while a refresh is in flight.
+    refresh_at: Option<Instant>,
+    refresh_failures: u32,
+    /// The update time of the database that the latest refresh has tried to replace.
+    refreshed_from_ms: Option<u64>,
+    /// The update time of the database, if it is old although a refresh has been attempted.
+    old_database_at_ms: Option<u64>,
     last_good_address: Option<Choice>,
     /// The last error message and its Unix time in milliseconds.
     last_error: (String, u64),
@@ -78,6 +90,10 @@ impl Worker {
             info: None,
             probe_at: Some(Instant::now()),
             probe_failures: 0,
+            refresh_at: Some(Instant::now()),
+            refresh_failures: 0,
+            refreshed_from_ms: None,
+            old_database_at_ms: None,
             last_good_address: None,
             last_error: (String::new(), 0),
         }
@@ -104,6 +120,7 @@ impl Worker {
             };
             match event {
                 Event::Probed(info) => self.finish_probe(info),
+                Event::Refreshed(attempt) => self.finish_refresh(attempt),
                 Event::Finished(scan, outcome) => self.finish_scan(*scan, outcome),
             }
         }
@@ -193,11 +210,9 @@ impl Worker {
                     self.queue.retry_all(now);
                     self.resweep_at = self.resweep_at.map(|_| now);
                 }
-                let before = self.criteria.database.replace(info.database_version());
-                if before != self.criteria.database {
-                    self.sweeps[1].request();
-                }
-                self.info = Some(Ok(Arc::new(info)));
+                let info = Arc::new(info);
+                self.check_database(&info);
+                self.info = Some(Ok(info));
             }
             Err(error) => {
                 self.probe_failures = self.probe_failures.saturating_add(1);
@@ -210,6 +225,72 @@ impl Worker {
             }
         }
         self.probe_at = Some(now + delay);
+    }
+
+    /// Starts the rescans if the scanner has a newer database, and a refresh if one may be due.
+    fn check_database(&mut self, info: &Arc<ScannerInfo>) {
+        let (version, now_ms) = (info.database_version(), self.context.metadata.wall_ms());
+        let known = self.criteria.database.as_deref();
+        let known_at_ms = known.and_then(|known| updated_at_ms(known, now_ms));
+        let at_ms = updated_at_ms(&version, now_ms).or(known_at_ms);
+        if known.is_none_or(|known| is_newer(&version, known, now_ms)) {
+            self.criteria.database = Some(version);
+            self.sweeps[1].request();
+        }
+        // A scanner that was merely idle gets the chance to update before it causes a warning.
+        self.old_database_at_ms = self
+            .refreshed_from_ms
+            .map(|before_ms| at_ms.unwrap_or(before_ms))
+            .filter(|at_ms| is_old(*at_ms, now_ms));
+        if self
+            .refresh_at
+            .take_if(|at| *at <= Instant::now())
+            .is_none()
+        {
+            return;
+        }
+        let address = self.context.addresses.borrow().choose(
+            &self.criteria.scanner.settings,
+            self.last_good_address.as_ref(),
+            self.refresh_failures,
+        );
+        let refresh = Refresh {
+            context: self.context.clone(),
+            adapter: self.adapter.clone(),
+            scanner: self.criteria.scanner.clone(),
+            info: info.clone(),
+            updated_at_ms: at_ms,
+            registry: address.url,
+        };
+        let refresh = async move { Event::Refreshed(refresh.run().await) };
+        self.in_flight.push(Box::pin(refresh));
+    }
+
+    fn finish_refresh(&mut self, attempt: io::Result<Option<Attempt>>) {
+        let now = Instant::now();
+        let probe_interval = self.context.metadata.tuning().scanner_probe_interval;
+        self.refresh_at = Some(now + probe_interval * PROBES_PER_REFRESH);
+        let error = match attempt {
+            Ok(None) => {
+                self.refreshed_from_ms = None;
+                None
+            }
+            Ok(Some(attempt)) => {
+                self.refreshed_from_ms = Some(attempt.updated_at_ms);
+                // Only a probe shows whether the database has changed.
+                self.probe_at = self.probe_at.map(|_| now);
+                attempt.error
+            }
+            Err(error) => Some(error.to_string()),
+        };
+        let Some(error) = error else {
+            self.refresh_failures = 0;
+            return;
+        };
+        self.refresh_failures = self.refresh_failures.saturating_add(1);
+        self.record_error(format!(
+            "failed to refresh the vulnerability database: {error}"
+        ));
     }
 
     fn start_scans(&mut self) {
@@ -284,6 +365,7 @@ impl Worker {
             failed: self.queue.failed_count() as u64,
             last_error: self.last_error.0.clone(),
             last_error_at_ms: self.last_error.1,
+            old_database_at_ms: self.old_database_at_ms.unwrap_or(0),
         })
     }
 }

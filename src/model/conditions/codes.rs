@@ -831,6 +831,12 @@ codes! {
         "Run `roadstead transfers` to see the error.",
         "operate/troubleshooting.md#an-import-or-export-is-overdue-or-failing",
     );
+    SCANNER_DATABASE_OLD = Code::warning("scanner_database_old").for_admins().described(
+        "A scanner's vulnerability database is at least three days old, so scans miss newer \
+         vulnerabilities.",
+        "Run `roadstead scanner list`, and check that the scanner can download its database.",
+        "administer/vulnerability-scanning.md#database-updates",
+    );
     JOB_FAILING = Code::warning("job_failing").described(
         "The last run of a background job has failed. The job is retried automatically.",
         "Run `roadstead jobs` to see the error.",
