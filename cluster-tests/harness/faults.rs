@@ -26,6 +26,9 @@ const BURST: Duration = Duration::from_millis(10);
 /// router with fair queuing.
 const MIN_THROTTLED_BYTES: usize = 8 << 10;
 
+/// A read of this size is part of a blob. Heartbeats and ordinary log entries are smaller.
+const LARGE_READ_BYTES: usize = 16 << 10;
+
 /// The data that a slow or distant link buffers in each direction of each connection. Like socket
 /// buffers and TCP relays, it hides the link's rate from a sender until it is full.
 const BUFFER_BYTES: u32 = 4 << 20;
@@ -54,6 +57,8 @@ struct Loss {
     dials: HashSet<Pair>,
     /// The connections that the source dials from now on hang. Its open ones keep working.
     new_dials: HashSet<Pair>,
+    /// A connection hangs as soon as it carries bulk data from the source to the destination.
+    large_data: HashSet<Pair>,
 }
 
 /// One direction of one connection.
@@ -141,6 +146,12 @@ impl Links {
     /// Drops the data that flows from `from` to `to`, on all connections.
     pub fn drop_data(&self, from: IpAddr, to: IpAddr) {
         self.loss.send_modify(|loss| loss.data.extend([(from, to)]));
+    }
+
+    /// Drops the bulk data that flows from `from` to `to`, like a path with too small an MTU.
+    pub fn drop_large_data(&self, from: IpAddr, to: IpAddr) {
+        self.loss
+            .send_modify(|loss| loss.large_data.extend([(from, to)]));
     }
 
     /// Black-holes the new and existing connections that `from` dials to `to`.
@@ -367,6 +378,13 @@ impl Links {
         let deliver = async {
             while let Some((arrival, bytes, _permit)) = in_flight.recv().await {
                 wait_until(Some(arrival)).await;
+                let drops_large = |loss: &Loss| loss.large_data.contains(&flow.direction);
+                let is_lost = bytes.len() >= LARGE_READ_BYTES && drops_large(&self.loss.borrow());
+                if is_lost {
+                    let mut loss = self.loss.subscribe();
+                    drop(loss.wait_for(|loss| !drops_large(loss)).await);
+                    return;
+                }
                 // A real link would have lost the segments and the connection with them.
                 if self.wait_until_intact(flow).await || to.write_all(&bytes).await.is_err() {
                     return;

@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use crate::harness::admin::token;
-use crate::harness::client::{Client, Image};
+use crate::harness::client::{Client, Image, random_bytes};
 use crate::harness::cluster::{ADMIN_PASSWORD, Cluster};
 use crate::harness::commands::{roadstead, run_line};
 use crate::harness::proxy::Proxy;
@@ -96,19 +96,18 @@ async fn address_that_stops_working_is_reported_until_its_region_is_exempt() {
 #[tokio::test(flavor = "multi_thread")]
 async fn errors_without_a_known_cause_are_a_condition() {
     let env = [FAST_STATUS, ("ROADSTEAD_ADMIN_PASSWORD", ADMIN_PASSWORD)];
-    let cluster = Cluster::start_with_accounts(1, &env).await;
+    let mut cluster = Cluster::start_with_accounts(1, &env).await;
+    cluster.allow_error("File too large");
+    cluster.survive_file_size_limits();
+    cluster.stop(0);
+    cluster.run(0);
+    cluster.wait_healthy(TIMEOUT).await;
     let admin = cluster.client(0);
     let robot = admin.logged_in("ci", &token(&admin, "ci", &["*:pull,push"]).await);
-    // Both directories pass their probes, but no file can be moved between their file systems.
-    let elsewhere = tempfile::tempdir_in("/dev/shm").unwrap();
-    let (blobs, hidden) = (
-        cluster.data_dir(0).join("blobs/sha256"),
-        cluster.dir().join("hidden"),
-    );
-    std::fs::rename(&blobs, &hidden).unwrap();
-    std::os::unix::fs::symlink(elsewhere.path(), &blobs).unwrap();
-
-    let image = Image::small("unexplained");
+    // The probes pass, and so does every request but the one that uploads the layer's last byte.
+    let limit: usize = 4 << 20;
+    cluster.limit_file_size(0, Some(limit as u64));
+    let image = Image::new("unexplained", vec![random_bytes(1, limit + 1)]);
     let fail_until = async |clients: &[&Client], pushes: &str| {
         eventually(&format!("pushes are {pushes}"), TIMEOUT, || async {
             for client in clients {
@@ -128,13 +127,13 @@ async fn errors_without_a_known_cause_are_a_condition() {
     fail_until(&[&robot], "yes").await;
     let (status, found) = fail_until(&[&robot, &admin], "degraded").await;
     assert!(
-        found["message"].to_string().contains("cross-device"),
+        found["message"].to_string().contains("File too large"),
         "{found}"
     );
     assert_eq!(status["pulls"], "yes");
     let (status, found) = condition(&robot, "server_errors").await.unwrap();
     assert!(
-        !found.is_null() && !status.to_string().contains("cross-device"),
+        !found.is_null() && !status.to_string().contains("File too large"),
         "{status}"
     );
     assert_eq!(
@@ -142,8 +141,7 @@ async fn errors_without_a_known_cause_are_a_condition() {
         200
     );
 
-    std::fs::remove_file(&blobs).unwrap();
-    std::fs::rename(&hidden, &blobs).unwrap();
+    cluster.limit_file_size(0, None);
     assert_eq!(robot.push("app", "v1", &image).await.unwrap(), 201);
     until(&admin, "server_errors", Value::Null).await;
 }

@@ -15,7 +15,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Resource, Rlimit, Signal, getrlimit, kill_process, prlimit};
 use tempfile::TempDir;
 
 use self::volumes::Volumes;
@@ -48,6 +48,7 @@ pub struct Cluster {
     /// Log lines at ERROR that contain one of these are expected.
     allowed_errors: Vec<&'static str>,
     enforces_permissions: bool,
+    survives_file_size_limits: bool,
     dir: Option<TempDir>,
 }
 
@@ -266,6 +267,7 @@ impl Cluster {
             has_accounts,
             allowed_errors: Vec::new(),
             enforces_permissions: false,
+            survives_file_size_limits: false,
             dir,
         }
     }
@@ -446,6 +448,23 @@ impl Cluster {
         self.enforces_permissions = true;
     }
 
+    /// Makes the nodes that start from now on ignore `SIGXFSZ`, which would end a node that exceeds
+    /// the limit of [`Self::limit_file_size`].
+    pub fn survive_file_size_limits(&mut self) {
+        self.survives_file_size_limits = true;
+    }
+
+    /// Makes every write of the running region `i` fail beyond `bytes` of a file. `None` ends that.
+    pub fn limit_file_size(&self, i: usize, bytes: Option<u64>) {
+        assert!(self.survives_file_size_limits);
+        let pid = Pid::from_raw(i32::try_from(self.pid(i)).expect("a pid")).expect("not zero");
+        let limit = Rlimit {
+            current: bytes,
+            ..getrlimit(Resource::Fsize)
+        };
+        prlimit(Some(pid), Resource::Fsize, limit).expect("limit own child");
+    }
+
     /// Returns the `roadstead serve` command of region `i`.
     pub fn command(&self, i: usize) -> Command {
         let node = &self.nodes[i];
@@ -454,6 +473,11 @@ impl Cluster {
             command = Command::new("setpriv");
             command.arg("--bounding-set=-dac_override,-dac_read_search");
             command.arg(&node.binary);
+        }
+        if self.survives_file_size_limits {
+            let inner = std::mem::replace(&mut command, Command::new("sh"));
+            command.args(["-c", r#"trap '' XFSZ; exec "$@""#, "sh"]);
+            command.arg(inner.get_program()).args(inner.get_args());
         }
         let mut registry = node.registry;
         if node.is_exposed {

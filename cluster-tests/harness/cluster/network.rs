@@ -47,6 +47,14 @@ impl Cluster {
         self.links.drop_data(self.peer_ip(from), self.peer_ip(to));
     }
 
+    /// Drops the blobs that region `i` sends to the other regions. Its heartbeats arrive.
+    pub fn drop_large_data(&self, i: usize) {
+        for other in (0..self.len()).filter(|other| *other != i) {
+            self.links
+                .drop_large_data(self.peer_ip(i), self.peer_ip(other));
+        }
+    }
+
     /// Limits each direction of the link between `i` and `j`. Its connections share the bandwidth
     /// fairly, and each one buffers several megabytes. A rate of 0 removes the limit.
     pub fn slow_link(&self, i: usize, j: usize, bytes_per_second: u64) {

@@ -1,20 +1,23 @@
 //! The faults that a round combines, how each one is caused, and the condition that must report it.
 
 use std::path::{Path, PathBuf};
+use std::process::Command;
 use std::time::Duration;
 
 use fastrand::Rng;
 use rustix::fs::{FallocateFlags, fallocate, statvfs};
 
-use super::scene::{HALTING_TAG, REPOSITORY, Scene, TIMEOUT, VALIDITY};
-use crate::harness::client::{Client, Image, sha256};
+use super::scene::{HALTING_TAG, REPOSITORY, Scene, TIMEOUT, VALIDITY, image};
+use crate::harness::client::{Client, Image, random_bytes, sha256};
 use crate::harness::directory_faults::DirectoryError;
 use crate::harness::flaky;
 use crate::harness::issuer::Issuer;
 use crate::harness::wait::eventually;
 
-/// The number of kinds of fault.
+/// The number of kinds of fault in the random rounds.
 pub const KINDS: u64 = 18;
+/// Ordinary layers and the files of the metadata store are smaller.
+const FILE_SIZE_LIMIT: usize = 5 << 20;
 
 /// A directory in a node's data directory.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -36,6 +39,12 @@ pub enum Fault {
     HaltedLog(Option<usize>),
     Freeze(&'static str),
     FailingDirectory(usize, DirectoryError, Directory),
+    /// Another file system is mounted on `blobs/staging`, so the last rename of every upload fails.
+    SeparateStaging(usize),
+    /// The region stores small layers, but no large one.
+    FileSizeLimit(usize),
+    /// The region's heartbeats reach the others, but its blobs do not.
+    LostLargePackets(usize),
     ClosedPort(usize),
     /// After a restart. The flag says whether the node trusts a proxy, and so cannot judge the names.
     WrongCertificate(usize, bool),
@@ -139,6 +148,16 @@ impl Fault {
                 }
                 scene.failing_directory = Some(dir);
             }
+            Fault::SeparateStaging(region) => {
+                let mut mount = Command::new("mount");
+                mount.args(["-t", "tmpfs", "-o", "size=1g", "staging"]);
+                mount.arg(scene.cluster.data_dir(region).join("blobs/staging"));
+                assert!(mount.status().unwrap().success());
+            }
+            Fault::FileSizeLimit(region) => scene
+                .cluster
+                .limit_file_size(region, Some(FILE_SIZE_LIMIT as u64)),
+            Fault::LostLargePackets(region) => scene.cluster.drop_large_data(region),
             Fault::ClosedPort(region) => scene.close_port(region),
             Fault::WrongCertificate(region, _) => {
                 scene.cluster.stop(region);
@@ -185,6 +204,29 @@ impl Fault {
             let upload = client.push_blob(REPOSITORY, &digest, blob.into());
             let _ = tokio::time::timeout(Duration::from_secs(1), upload).await;
         }
+    }
+
+    /// Returns the region in which only failed pushes reveal this fault.
+    pub fn fails_pushes_in(self) -> Option<usize> {
+        match self {
+            Fault::SeparateStaging(region)
+            | Fault::FileSizeLimit(region)
+            | Fault::LostLargePackets(region) => Some(region),
+            _ => None,
+        }
+    }
+
+    /// Returns an image whose push fails in the region of [`Self::fails_pushes_in`].
+    pub fn failing_image(self) -> Image {
+        if !matches!(self, Fault::FileSizeLimit(_)) {
+            return image(3);
+        }
+        // Most requests of the push succeed.
+        let sizes = [1000, 1000, 1000, FILE_SIZE_LIMIT + (1 << 20)];
+        let layers = (3..)
+            .zip(sizes)
+            .map(|(seed, size)| random_bytes(seed, size));
+        Image::new("large", layers.collect())
     }
 
     /// Returns a client of the account that this fault locks out. Its CI token is signed by `signer`.
@@ -251,6 +293,8 @@ impl Fault {
                 return in_region("volume_stalled", region)
                     .filter(|_| is_main || shard_of(dir).is_some() && faults.len() == 1);
             }
+            Fault::SeparateStaging(region) => return in_region("volume_stalled", region),
+            Fault::FileSizeLimit(region) => return in_region("server_errors", region),
             Fault::FailingBucket(region) => return in_region("bucket_failing", region),
             Fault::NearlyFullDisk(region) => return in_region("disk_nearly_full", region),
             Fault::FullDisk(region) => return in_region("disk_full", region),

@@ -3,16 +3,19 @@
 
 mod faults;
 mod scene;
+mod second_faults;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use fastrand::Rng;
 use futures_util::future::join_all;
+use futures_util::{StreamExt, stream};
 use serde_json::Value;
 
 use self::faults::{Directory, Fault, KINDS, is_accepted};
 use self::scene::{REPOSITORY, Scene, TIMEOUT, image};
+use crate::harness::client::{Client, Image};
 use crate::harness::directory_faults::DirectoryError;
 use crate::harness::issuer::Issuer;
 use crate::harness::wait::eventually;
@@ -24,6 +27,8 @@ const DETECTION_TIME: Duration = Duration::from_secs(12);
 /// How long a request gets to contradict the verdict `no`.
 const REFUSAL_TIMEOUT: Duration = Duration::from_secs(12);
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// How often each client starts a push, if only failed pushes reveal a fault.
+const PUSH_INTERVAL: Duration = Duration::from_secs(3);
 const LAYOUTS: [&[&str]; 7] = [
     &["voter"],
     &["voter", "voter", "witness"],
@@ -98,9 +103,42 @@ impl Statuses {
     }
 }
 
+/// Starts a push of each client at regular intervals, whether or not its earlier ones have ended.
+async fn keep_pushing(clients: &[Client], image: &Image) {
+    let ticks = stream::repeat(()).then(|()| tokio::time::sleep(PUSH_INTERVAL));
+    ticks
+        .for_each_concurrent(None, |()| async move {
+            join_all(
+                clients
+                    .iter()
+                    .map(|it| it.push(REPOSITORY, "failing", image)),
+            )
+            .await;
+        })
+        .await;
+}
+
+/// Waits for the verdicts, while two accounts keep pushing if only that reveals a fault.
+async fn settle(scene: &mut Scene, faults: &[Fault], rotated: &Issuer) -> Statuses {
+    let found = faults
+        .iter()
+        .find_map(|it| Some((it.fails_pushes_in()?, it.failing_image())));
+    let Some((region, image)) = found else {
+        return wait_for_verdicts(scene, faults, rotated).await;
+    };
+    let second = scene
+        .client(region)
+        .logged_in("expiring", &scene.secrets[1]);
+    let clients = [scene.client(region), second];
+    tokio::select! {
+        statuses = wait_for_verdicts(scene, faults, rotated) => statuses,
+        () = keep_pushing(&clients, &image) => unreachable!("the pushes never end"),
+    }
+}
+
 /// Waits until every fault is reported and the verdicts have settled. Meanwhile, the clients that a
 /// fault has locked out keep trying.
-async fn settle(scene: &mut Scene, faults: &[Fault], rotated: &Issuer) -> Statuses {
+async fn wait_for_verdicts(scene: &mut Scene, faults: &[Fault], rotated: &Issuer) -> Statuses {
     let (started_at, mut changed_at, mut last) = (Instant::now(), Instant::now(), Vec::new());
     loop {
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -130,6 +168,11 @@ async fn settle(scene: &mut Scene, faults: &[Fault], rotated: &Issuer) -> Status
             expected.push(("no_tolerance", String::new()));
         }
         expected.retain(|it| !statuses.0.is_empty() && !statuses.reports(it));
+        for region in faults.iter().filter_map(|it| it.fails_pushes_in()) {
+            if statuses.claims(region, "pushes").contains(&"yes") {
+                expected.push(("failing pushes", scene.cluster.name(region).to_owned()));
+            }
+        }
         if expected.is_empty() && changed_at.elapsed() >= DETECTION_TIME {
             return statuses;
         }
@@ -266,6 +309,10 @@ async fn check_faults(
     let mut statuses = settle(&mut scene, &faults, &rotated).await;
     let found = contradictions(&scene, &statuses).await;
     assert!(found.is_empty(), "{found:#?}\n{}", statuses.describe());
+    // The tolerance does not take server errors into account, and they end with the pushes.
+    if faults.iter().any(|it| it.fails_pushes_in().is_some()) {
+        return;
+    }
     // The pushes have changed the replicas, on which the tolerance depends.
     if statuses.0.values().any(|it| it["failure_tolerance"] != 0) {
         statuses = settle(&mut scene, &faults, &rotated).await;
@@ -307,5 +354,18 @@ async fn verdicts_match_where_only_a_probe_finds_the_fault() {
             check_faults(seed, LAYOUTS[2], vec![*fault], Rng::with_seed(seed))
         });
         join_all(rounds).await;
+    }
+}
+
+/// The routine probes pass during these faults, and so do most requests.
+#[tokio::test(flavor = "multi_thread")]
+async fn verdicts_match_where_only_pushes_find_the_fault() {
+    let faults = [
+        Fault::SeparateStaging(0),
+        Fault::FileSizeLimit(0),
+        Fault::LostLargePackets(0),
+    ];
+    for (fault, seed) in faults.into_iter().zip(0..) {
+        check_faults(seed, LAYOUTS[2], vec![fault], Rng::with_seed(seed)).await;
     }
 }

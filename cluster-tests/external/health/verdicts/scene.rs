@@ -52,9 +52,12 @@ pub fn image(seed: u64) -> Image {
 impl Scene {
     /// Starts a healthy cluster that is prepared for `faults`.
     pub async fn start(roles: &'static [&'static str], faults: &[Fault]) -> Scene {
+        // A node forgets a failed push after a minute and a half, which must span several pushes.
+        let counts_pushes = faults.iter().any(|it| it.fails_pushes_in().is_some());
+        let minute_ms = if counts_pushes { "10000" } else { "2000" };
         let env = [
             ("ROADSTEAD_ADMIN_PASSWORD", ADMIN_PASSWORD),
-            ("ROADSTEAD_TEST__STATUS_MINUTE", "2000"),
+            ("ROADSTEAD_TEST__STATUS_MINUTE", minute_ms),
         ];
         let mut cluster = Cluster::allocate(roles, &env).await;
         let mut params = CertificateParams::default();
@@ -107,11 +110,16 @@ impl Scene {
             let proxies = "192.0.2.0/24".to_owned();
             env.push(("ROADSTEAD_REGISTRY__TRUSTED_PROXIES".to_owned(), proxies));
         }
-        if faults
-            .iter()
-            .any(|it| matches!(it, Fault::FailingDirectory(..)))
-        {
+        if faults.iter().any(|it| {
+            matches!(
+                it,
+                Fault::FailingDirectory(..) | Fault::SeparateStaging(_) | Fault::FileSizeLimit(_)
+            )
+        }) {
             self.cluster.allow_error("os error");
+        }
+        if faults.contains(&Fault::FileSizeLimit(region)) {
+            self.cluster.survive_file_size_limits();
         }
         if faults.contains(&Fault::FailingBucket(region)) {
             let store = TestObjectStore::s3().await;
