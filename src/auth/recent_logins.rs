@@ -25,6 +25,7 @@ use crate::state::machine::access::networks::is_within;
 use crate::state::query::accounts::Account;
 
 const RECENT_USE_MS: u64 = 7 * 24 * 3600 * 1000;
+const ACCOUNT_EXPIRED: &str = "the account has expired";
 
 /// Returns the unverified claims of `secret`, if it was presented as a CI token.
 fn ci_claims(name: &str, secret: &SecretString) -> Option<Value> {
@@ -211,13 +212,56 @@ impl Login {
         let networks = view.effective_networks(name).unwrap_or_default();
         match (view.account(name), denied) {
             (Ok(None), _) => "the account has been deleted".to_owned(),
-            (Ok(Some(it)), _) if it.is_expired(now_ms) => "the account has expired".to_owned(),
+            (Ok(Some(it)), _) if it.is_expired(now_ms) => ACCOUNT_EXPIRED.to_owned(),
             (_, Denied::Token(reason)) => format!("the token is invalid, because {reason}"),
             _ if !is_within(networks.as_ref(), address) => {
                 "the client is outside the account's networks".to_owned()
             }
             _ => "the password or secret is wrong, has expired or has been replaced".to_owned(),
         }
+    }
+
+    /// Returns the detail of a failed login's audit entry. Unlike the client's error, it reveals
+    /// that the account has expired.
+    pub(crate) fn audit_detail(
+        &self,
+        credentials: Option<&Credentials>,
+        denied: &Denied,
+    ) -> String {
+        let is_expired = matches!(denied, Denied::Wrong | Denied::Token(_))
+            && credentials.is_some_and(|credentials| self.claims_expired_account(credentials));
+        if is_expired {
+            ACCOUNT_EXPIRED.to_owned()
+        } else {
+            denied.to_string()
+        }
+    }
+
+    /// Returns whether unverified `credentials` name only accounts that have expired.
+    fn claims_expired_account(&self, credentials: &Credentials) -> bool {
+        let Some(secret) = credentials.secret() else {
+            return false;
+        };
+        let name = credentials.name().unwrap_or_default();
+        let text = secret.expose_secret();
+        let view = self.view();
+        let named = |name: &str| view.account(&name.parse::<AccountName>().ok()?).ok()?;
+        let accounts = if let Some(claims) = ci_claims(name, secret) {
+            self.identities_of(&claims)
+        } else if !name.is_empty() {
+            Vec::from_iter(named(name))
+        } else if text.starts_with(SECRET_PREFIX) {
+            Vec::from_iter(view.account_of_secret(&secret_hash(text)).ok().flatten())
+        } else {
+            let claims = unverified_claims(text).filter(|claims| claims["iss"] == self.service());
+            Vec::from_iter(claims.and_then(|claims| named(claims["sub"].as_str()?)))
+        };
+        let now_ms = self.inner.metadata.wall_ms();
+        // The right password renews the account of an LDAP user, so its expiry is not the cause.
+        let is_cause = |account: &Account| {
+            account.is_expired(now_ms) && (name.is_empty() || account.record.identity.is_none())
+        };
+        !accounts.is_empty() && accounts.iter().all(is_cause)
     }
 
     /// Records that a client's request failed because of `lapsed`.

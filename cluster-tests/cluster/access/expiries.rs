@@ -1,4 +1,4 @@
-//! Which expiries the status announces.
+//! Which expiries the status announces, and which ones the audit log names.
 
 use std::time::Duration;
 
@@ -64,4 +64,36 @@ async fn grants_and_old_secrets_in_use_are_announced_to_administrators() {
         ["the grant for needed of account ci", "the old secret of ci"]
     );
     assert_eq!(status["healthy"], true);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn only_the_audit_log_names_an_expiry_as_the_cause_of_a_refusal() {
+    const TIMEOUT: Duration = Duration::from_secs(60);
+    let cluster = Cluster::start_with_accounts(1, &[]).await;
+    let admin = cluster.client(0);
+    let body =
+        json!({"kind": "token", "grants": [{"grant": "team/*:pull"}], "expires_in_seconds": 1});
+    let created = expect_ok(call(&admin, Method::PUT, "/api/v1/accounts/brief", &body).await);
+    let robot = admin.logged_in("brief", created["secret"].as_str().unwrap());
+    let message = eventually("the account has expired", TIMEOUT, || async {
+        let response = robot.get("/v2/").await.ok()?;
+        if response.status() != 401 {
+            return None;
+        }
+        response.text().await.ok()
+    })
+    .await;
+    assert!(
+        message.contains("incorrect username or password"),
+        "{message}"
+    );
+    let detail = eventually("the audit log has the refusal", TIMEOUT, || async {
+        let log = admin.json("/api/v1/audit").await?;
+        let mut events = log["events"].as_array()?.iter();
+        let refusal =
+            events.find(|event| event["who"] == "brief" && event["outcome"] == "denied")?;
+        Some(refusal["detail"].clone())
+    })
+    .await;
+    assert_eq!(detail, "the account has expired");
 }

@@ -175,9 +175,10 @@ pub fn login_failed(
     }
     let account = credentials.and_then(Credentials::name).unwrap_or("token");
     let event = Event::new(account, "login", "", Outcome::Denied);
+    let detail = login.audit_detail(credentials, denied);
     login
         .audit()
-        .write(event.from(origin.client).with_detail(message));
+        .write(event.from(origin.client).with_detail(detail));
     failure
 }
 

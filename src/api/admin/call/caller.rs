@@ -177,9 +177,10 @@ async fn principal(api: &Api, request: &Parts, sender: Sender) -> Result<Princip
         .and_then(Credentials::name)
         .unwrap_or("token");
     let event = Event::new(actor, "login", request.uri.path(), Outcome::Denied);
+    let detail = login.audit_detail(credentials.as_ref(), &denied);
     login
         .audit()
-        .write(event.from(sender.ip).with_detail(&denied));
+        .write(event.from(sender.ip).with_detail(detail));
     let error = |status, code, hint| ApiError::new(status, code, &denied, hint);
     Err(if matches!(denied, Denied::Busy) {
         let hint = "try again in a few seconds";
