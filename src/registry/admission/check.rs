@@ -121,9 +121,17 @@ impl Repository {
     pub(crate) fn has_just_pushed(&self, digest: &Digest) -> io::Result<bool> {
         let view = self.registry.view();
         let now_ms = self.registry.metadata().wall_ms();
+        // The actor of a cached manifest is its upstream's host, which is also a valid account name.
+        let upstream = view.upstream_of(&self.name)?;
+        let is_upstream = |actor: &str| {
+            upstream
+                .as_ref()
+                .is_some_and(|upstream| upstream.settings.host == actor)
+        };
         let first_push = view
             .held_manifest(&self.name, digest)?
-            .filter(|held| !held.fetched && now_ms.abs_diff(held.pushed_at_ms) < OWN_PUSH_MS);
+            .filter(|held| !held.fetched && !is_upstream(&held.actor))
+            .filter(|held| now_ms.abs_diff(held.pushed_at_ms) < OWN_PUSH_MS);
         let pushes = &self.admission_caches().pushes;
         let has_pushed = |name: &str| {
             first_push.as_ref().is_some_and(|held| held.actor == name)
