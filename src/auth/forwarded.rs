@@ -41,9 +41,17 @@ pub struct RequestOrigin {
     /// The registry's base URL as the client sees it, such as `https://registry.example.com`.
     pub origin: Option<String>,
     is_untrusted_proxy: bool,
+    /// Whether the client may have used TLS, even if `origin` says otherwise.
+    may_use_tls: bool,
 }
 
 impl RequestOrigin {
+    /// Returns whether the client is known to use plain HTTP, so that an `http` URL is no downgrade.
+    pub fn is_plain_http(&self) -> bool {
+        let url = self.origin.as_deref();
+        !self.may_use_tls && url.is_some_and(|url| url.starts_with("http://"))
+    }
+
     pub fn sender(&self) -> Sender {
         Sender {
             ip: self.client,
@@ -139,9 +147,21 @@ impl ReverseProxies {
             true => Some("https"),
             false => forwarded("x-forwarded-proto"),
         };
+        let origin = self.origin(request, forwarded("x-forwarded-host"), scheme);
+        let host = origin
+            .as_deref()
+            .and_then(|url| url.strip_prefix("http://"));
+        let is_tls = |url: &String| url.starts_with("https:");
+        let has_silent_proxy = has_forwarding_header(&request.headers)
+            && !request.headers.contains_key("x-forwarded-proto");
+        let may_use_tls = scheme == Some("https")
+            || request.extensions.get::<Secure>().is_some()
+            || has_silent_proxy
+            || host.is_some_and(|host| self.external_urls_of(host).any(is_tls));
         RequestOrigin {
             client,
-            origin: self.origin(request, forwarded("x-forwarded-host"), scheme),
+            origin,
+            may_use_tls,
             is_untrusted_proxy,
         }
     }
@@ -212,6 +232,22 @@ mod tests {
         let address = format!("{from}:1").parse().unwrap();
         let request = request.extension(Client(address)).body(()).unwrap();
         proxies.request_origin(&request.into_parts().0)
+    }
+
+    #[test]
+    fn a_client_counts_as_plain_only_without_any_sign_of_tls() {
+        let is_plain = |urls: &[&str], header: (&str, &str)| {
+            request_from(urls, "10.0.0.1", &[("host", "a"), header]).is_plain_http()
+        };
+        let direct = ("accept", "*/*");
+        assert!(is_plain(&[], direct));
+        assert!(is_plain(&[], ("x-forwarded-proto", "http")));
+        assert!(is_plain(&["https://b", "http://a"], direct));
+        assert!(!is_plain(&["https://b"], direct));
+        assert!(!is_plain(&["http://a", "https://a"], direct));
+        assert!(!is_plain(&["http://a"], ("x-forwarded-proto", "https")));
+        assert!(!is_plain(&[], ("forwarded", "proto=https")));
+        assert!(!is_plain(&[], ("x-forwarded-for", "198.51.100.7")));
     }
 
     #[test]

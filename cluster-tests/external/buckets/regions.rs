@@ -136,6 +136,9 @@ async fn redirects_to_bucket_for_large_layers() {
             200,
             "a node's token must not follow a redirect"
         );
+        let proxied = client.get(&url).header("x-forwarded-proto", "https");
+        let response = proxied.send().await.unwrap();
+        assert_eq!(response.status(), 200, "redirected from HTTPS to HTTP");
         let response = client.get(url).send().await.unwrap();
         let is_redirect = response.status() == 307;
         assert_eq!(is_redirect, bytes.len() >= 1 << 20, "{digest}");

@@ -457,11 +457,12 @@ pub(super) async fn get_blob(
             None
         }
     };
+    let allows_http = context.caller.origin.is_plain_http();
     // Only now, because a bucket answers several ranges with the whole blob.
     // containerd would send a node's token on to a bucket in the registry's own domain, and to any
     // token server that the bucket names.
     if !context.client.is_node_login
-        && let Some(url) = repository.signed_blob(digest).await?
+        && let Some(url) = repository.signed_blob(digest, allows_http).await?
     {
         return Ok(empty_response(StatusCode::TEMPORARY_REDIRECT)
             .with_header(header::LOCATION, url)

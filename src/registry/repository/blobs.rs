@@ -250,9 +250,15 @@ impl Repository {
     }
 
     /// Returns a presigned URL at which the client can read the blob from the bucket, if available.
-    pub(crate) async fn signed_blob(&self, digest: &Digest) -> Result<Option<String>, Error> {
+    /// An `http` URL is returned only with `allows_http`.
+    pub(crate) async fn signed_blob(
+        &self,
+        digest: &Digest,
+        allows_http: bool,
+    ) -> Result<Option<String>, Error> {
         let (node, links) = (self.registry.node(), self.registry.links());
-        let Some(url) = node.blobs.presigned_url(digest).await? else {
+        let url = node.blobs.presigned_url(digest).await?;
+        let Some(url) = url.filter(|url| allows_http || url.scheme() == "https") else {
             return Ok(None);
         };
         if self.client.is_drill {
