@@ -7,7 +7,9 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use super::daemons::{Daemon, UNREACHABLE_PROXY};
 use super::images::run_checked;
 use super::layouts::Layout;
-use super::tools::{Tool, command_with_timeout, debian_version, go_command, go_version, try_run};
+use super::tools::{
+    Tool, command_with_timeout, debian_version, go_bin, go_command, go_version, try_run,
+};
 use super::user;
 
 /// The name of an imported image.
@@ -17,6 +19,8 @@ const IMPORTED_IMAGE: &str = "docker.io/local/image:t";
 /// fetches everything.
 pub struct Containerd {
     daemon: Daemon,
+    /// The directory of `containerd` and `ctr`. If it is empty, they come from `PATH`.
+    programs: PathBuf,
     namespaces: AtomicUsize,
     /// A directory with a `hosts.toml` for each registry.
     hosts: Option<PathBuf>,
@@ -24,20 +28,32 @@ pub struct Containerd {
 
 impl Containerd {
     pub async fn start() -> Containerd {
+        Containerd::start_from(PathBuf::new()).await
+    }
+
+    /// Starts the release that `.ci/install containerd_2` builds.
+    pub async fn start_latest() -> Containerd {
+        Containerd::start_from(go_bin().join("containerd2")).await
+    }
+
+    async fn start_from(programs: PathBuf) -> Containerd {
         let dir = tempfile::tempdir().expect("temp dir");
         let root = dir.path().display();
         let config = format!(
             "version = 2\nroot = \"{root}/root\"\nstate = \"{root}/state\"\n\
              [grpc]\naddress = \"{root}/sock\"\n[ttrpc]\naddress = \"{root}/sock.ttrpc\"\n\
+             [plugins.\"io.containerd.nri.v1.nri\"]\ndisable = true\n\
              [plugins.\"io.containerd.metadata.v1.bolt\"]\ncontent_sharing_policy = \"isolated\"\n\
              [plugins.\"io.containerd.grpc.v1.cri\".containerd]\nsnapshotter = \"native\"\n\
              [plugins.\"io.containerd.grpc.v1.cri\".cni]\nconf_dir = \"{root}/cni\"\n"
         );
         let file = dir.path().join("config.toml");
         std::fs::write(&file, config).expect("write config");
-        let daemon = Daemon::start(dir, Command::new("containerd").arg("--config").arg(file));
+        let mut command = Command::new(programs.join("containerd"));
+        let daemon = Daemon::start(dir, command.arg("--config").arg(file));
         let containerd = Containerd {
             daemon,
+            programs,
             namespaces: AtomicUsize::new(0),
             hosts: None,
         };
@@ -72,6 +88,14 @@ impl Containerd {
         verified.map(|()| elapsed)
     }
 
+    /// Fetches and verifies an image by the `hosts.toml` files in `hosts`, without unpacking it.
+    pub fn fetch(&self, hosts: &Path, from: &str, image: &Layout) -> Result<(), String> {
+        let mut fetch = self.ctr(&self.namespace());
+        fetch.args(["content", "fetch", "--all-platforms", "--hosts-dir"]);
+        try_run(fetch.arg(hosts).arg(from))?;
+        self.verify_content(image)
+    }
+
     /// Pulls through the mirrors that are configured in the `hosts` directory.
     pub fn with_mirrors(self, hosts: &Path) -> Containerd {
         Containerd {
@@ -81,7 +105,7 @@ impl Containerd {
     }
 
     fn ctr(&self, namespace: &str) -> Command {
-        let mut command = command_with_timeout("ctr");
+        let mut command = command_with_timeout(self.programs.join("ctr"));
         command
             .arg("--address")
             .arg(self.daemon.path("sock"))

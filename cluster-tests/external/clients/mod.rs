@@ -6,6 +6,7 @@
 mod credentials;
 mod other;
 mod push_only;
+mod redirects;
 mod special;
 mod table;
 
