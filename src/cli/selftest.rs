@@ -17,6 +17,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
 
 pub async fn run(client: Client, format: Format) -> Result<(), Failure> {
     let origin = first_reachable_server(&client).await?;
+    let name = client.name_of(&origin);
     let mut report = Report {
         format,
         steps: Vec::new(),
@@ -31,11 +32,11 @@ pub async fn run(client: Client, format: Format) -> Result<(), Failure> {
     let reference = naming.reference(&tag, &image.manifest.digest);
 
     for blob in [&image.layer, &image.config] {
-        let description = format!("push a blob to {origin}");
+        let description = format!("push a blob to {name}");
         let push = push_blob(&client, &origin, &origin, blob);
         report.step(&description, push).await?;
     }
-    let description = format!("push the image to {origin}");
+    let description = format!("push the image to {name}");
     let push = async {
         push_manifest(&client, &origin, reference, &image.manifest)
             .await
@@ -44,12 +45,12 @@ pub async fn run(client: Client, format: Format) -> Result<(), Failure> {
     report.step(&description, push).await?;
     let mut pulled = Ok(());
     for server in client.servers() {
-        let description = format!("pull the image from {server}");
+        let description = format!("pull the image from {}", client.name_of(server));
         let pull = pull(&client, server, reference, &image).map_ok(drop);
         pulled = pulled.and(report.step(&description, pull).await);
     }
     // Delete the image even if a pull failed, so that the test leaves nothing behind.
-    let description = format!("delete the image on {origin}");
+    let description = format!("delete the image on {name}");
     let deleted = report
         .step(&description, delete(&client, &origin, &image))
         .await;
@@ -108,7 +109,7 @@ async fn first_reachable_server(client: &Client) -> Result<String, Failure> {
         let Err(failure) = probe::connect(request.timeout(CONNECT_TIMEOUT), describe).await else {
             return Ok(server.clone());
         };
-        errors.push(format!("{server}: {failure}"));
+        errors.push(format!("{}: {failure}", client.name_of(server)));
         causes.extend(failure.request_failure());
     }
     Err(no_response(&errors.join("; "), connection_hint(&causes)))

@@ -87,6 +87,8 @@ pub struct Client {
     responder: Arc<Mutex<String>>,
     /// How messages name the cluster.
     cluster: String,
+    /// Whether the only server is a placeholder for a node's socket.
+    is_socket: bool,
 }
 
 impl Client {
@@ -102,6 +104,7 @@ impl Client {
             credentials,
             timeout: DEFAULT_TIMEOUT,
             is_quiet: false,
+            is_socket: false,
             responder: Arc::default(),
         }
     }
@@ -110,8 +113,22 @@ impl Client {
         Client { responder, ..self }
     }
 
+    /// Marks this as the client of a node's socket, which messages call `cluster`.
     pub(crate) fn named(self, cluster: String) -> Client {
-        Client { cluster, ..self }
+        Client {
+            cluster,
+            is_socket: true,
+            ..self
+        }
+    }
+
+    /// Returns how messages name one of the servers.
+    pub(crate) fn name_of<'a>(&'a self, server: &'a str) -> &'a str {
+        if self.is_socket {
+            &self.cluster
+        } else {
+            server
+        }
     }
 
     /// Returns the name of the cluster for messages: its first address, or the node's data directory.
@@ -187,7 +204,11 @@ impl Client {
     pub fn registries(&self) -> Result<Vec<Remote>, Failure> {
         let pairs = self.servers.iter().zip(&self.credentials);
         let remote = |(server, credential): (&String, &Credential)| {
-            Remote::own(self.http.clone(), server, credential.to_login()).map_err(|error| {
+            let mut remote = Remote::own(self.http.clone(), server, credential.to_login());
+            if self.is_socket {
+                remote = remote.map(|remote| remote.with_name(&self.cluster));
+            }
+            remote.map_err(|error| {
                 Failure::refused(error.to_string(), "check the value of `--server`")
             })
         };
@@ -222,8 +243,8 @@ impl Client {
             Ok(Ok(response)) if response.status().is_success() => Ok(Some(response)),
             Ok(Ok(response)) => {
                 let status = response.status();
-                let body = read_body(server, response).await?;
-                Err(status_failure(server, status, &body))
+                let body = read_body(self.name_of(server), response).await?;
+                Err(status_failure(self.name_of(server), status, &body))
             }
             Ok(Err(_)) | Err(_) => Ok(None),
         }
@@ -287,23 +308,24 @@ impl Client {
                 request = request.json(body);
             }
             let pending = request.send();
+            let name = self.name_of(server);
             let response = if self.is_quiet {
                 pending.await
             } else {
-                with_elapsed_time(&format!("waiting for {server}"), pending).await
+                with_elapsed_time(&format!("waiting for {name}"), pending).await
             };
             match response {
                 Ok(response) => {
                     let response = BufferedResponse {
-                        server: server.clone(),
+                        server: name.to_owned(),
                         is_write: !method.is_safe(),
                         status: response.status(),
-                        body: read_body(server, response)
-                            .await
-                            .map_err(|failure| match method.is_safe() {
+                        body: read_body(name, response).await.map_err(|failure| {
+                            match method.is_safe() {
                                 true => failure,
-                                false => unknown_outcome(server, failure.message()),
-                            })?,
+                                false => unknown_outcome(name, failure.message()),
+                            }
+                        })?,
                     };
                     if !response.allows_failover() {
                         self.responder.locked().clone_from(server);
@@ -315,18 +337,13 @@ impl Client {
                     unavailable = unavailable.or(Some(response));
                 }
                 Err(error) if method.is_safe() || error.is_connect() => {
-                    // The address of a node's socket is only a placeholder.
-                    let name = match self.servers.len() {
-                        1 => &self.cluster,
-                        _ => server,
-                    };
                     errors.push(format!("{name}: {}", root_cause(&error)));
                     causes.push(RequestFailure::of(&error));
                     if proxy::used_by(&error).is_some() {
                         proxy_hint = Some("check the proxy, or add the server's host to NO_PROXY");
                     }
                 }
-                Err(error) => return Err(unknown_outcome(server, &root_cause(&error))),
+                Err(error) => return Err(unknown_outcome(name, &root_cause(&error))),
             }
         }
         unavailable

@@ -77,7 +77,8 @@ pub async fn snapshot(client: &Client, writer: &Writer<'_>) -> Result<Draft, Fai
         draft.manifest.staleness_ms = staleness_ms;
         return Ok(draft);
     }
-    Err(unavailable.unwrap_or_else(|| no_response(&client.servers().join(", "), None)))
+    let names = Vec::from_iter(client.servers().iter().map(|server| client.name_of(server)));
+    Err(unavailable.unwrap_or_else(|| no_response(&names.join(", "), None)))
 }
 
 /// Copies a blob into the backup. Returns false if servers respond, but none provides the blob.
