@@ -419,7 +419,7 @@ pub(super) fn run(cli: Cli) -> Result<(), Failure> {
         Command::Recover(command) => Box::pin(recover::run(command, connection, format)),
         Command::Scrub(command) => Box::pin(scrub::run(command, connection.open()?, format)),
         Command::Policy(command) => Box::pin(policy::run(command, connection.open()?, format)),
-        Command::Upstream(command) => Box::pin(upstream::run(command, connection.open()?, format)),
+        Command::Upstream(command) => Box::pin(upstream::run(command, connection, format)),
         Command::Apply(args) => Box::pin(apply::apply(args, connection.open()?, format)),
         Command::Signer(command) => Box::pin(signer::run(command, connection.open()?, format)),
         Command::Dump => Box::pin(apply::dump(connection.open()?, format)),

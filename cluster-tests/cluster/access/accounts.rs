@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use crate::harness::admin::{call, expect_ok, grants_json, put_user};
 use crate::harness::broken::broken_service;
 use crate::harness::cluster::{ADMIN_PASSWORD, Cluster};
-use crate::harness::commands::{output_text, roadstead};
+use crate::harness::commands::{output_text, roadstead, run_async};
 use crate::harness::wait::eventually;
 
 #[tokio::test(flavor = "multi_thread")]
@@ -143,6 +143,39 @@ async fn the_admin_socket_is_not_offered_as_a_redirect_uri() {
     let tested = expect_ok(call(&local, Method::POST, test, &Value::Null).await);
     let expected = "https://REGISTRY/console/sign-in/corp/callback";
     assert_eq!(tested["callbacks"], json!([expected]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_placeholder_of_the_admin_socket_is_neither_printed_nor_stored() {
+    let cluster = Cluster::start(1).await;
+    let data_dir = cluster.data_dir(0).display().to_string();
+    let service = format!("http://{}", broken_service().await);
+    let published = cluster.registry(0);
+    for (line, is_success, expected) in [
+        ("selftest".to_owned(), true, "the node in"),
+        (format!("upstream add hub {service}"), true, "hub"),
+        (
+            "upstream client containerd hub".to_owned(),
+            false,
+            "--server",
+        ),
+        (
+            "upstream client podman hub --server r1.example".to_owned(),
+            true,
+            "r1.example/hub",
+        ),
+        (format!("webhook add ci {service}"), true, "ci"),
+        ("webhook list -o json".to_owned(), true, published.as_str()),
+    ] {
+        let args = Vec::from_iter(line.split(' ').chain(["--data-dir", data_dir.as_str()]));
+        let output = run_async(&args).await;
+        let text = output_text(&output);
+        assert_eq!(output.status.success(), is_success, "{line}: {text}");
+        assert!(
+            text.contains(expected) && !text.contains("localhost"),
+            "{line}: {text}"
+        );
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -94,10 +94,15 @@ impl Reporter<'_> {
             .containers
             .idle(&listing.idle_workloads, files(&BTreeSet::new()));
         idle.truncate(MAX_RUNNING_IMAGES);
+        let servers: &[String] = if self.tests_paths {
+            self.client.servers()
+        } else {
+            &[]
+        };
         let running = RunningReport {
             images: listing.containers.running(&listing.images, files),
             idle,
-            addresses: [self.client.servers(), &self.hosts].concat(),
+            addresses: [servers, &self.hosts].concat(),
         };
         let report = NewReport {
             images: listing.images,

@@ -164,6 +164,14 @@ async fn report(
     mut client: Client,
     connection: &Connection,
 ) -> Result<ReportChange, Failure> {
+    if connection.data_dir.is_some()
+        && (args.nodes.node_failover == Some(true) || args.nodes.node_network)
+    {
+        return Err(Failure::refused(
+            "cannot determine the addresses that the nodes use from `--data-dir`",
+            "connect with `--server URL,URL` instead",
+        ));
+    }
     let hosts = args.host.iter().map(|host| normalize_server_url(host));
     let hosts: Vec<String> = hosts.collect::<Result<_, _>>()?;
     let source = match &args.file {

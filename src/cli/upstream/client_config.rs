@@ -27,7 +27,7 @@ pub enum MirrorClient {
 }
 
 /// Returns the `--server` addresses ordered by response time, with unresponsive servers last.
-async fn nearest_first(client: &Client) -> Vec<String> {
+pub async fn nearest_first(client: &Client) -> Vec<String> {
     let probes = client.servers().iter().map(|server| async move {
         let started = Instant::now();
         let request = client.request(Method::GET, &format!("{server}/healthz"));
@@ -76,9 +76,9 @@ fn docker_mirrors(upstream: &Upstream, servers: &[String]) -> Vec<String> {
 
 impl MirrorClient {
     /// Prints the configuration, and warns if it lets the client bypass a block or policy.
-    pub async fn print(
+    pub fn print(
         self,
-        client: &Client,
+        servers: &[String],
         upstream: &Upstream,
         enforces: bool,
     ) -> Result<(), Failure> {
@@ -102,7 +102,7 @@ impl MirrorClient {
                 workaround.unwrap_or("add `--enforce`")
             ));
         }
-        output::print(&self.render_config(upstream, &nearest_first(client).await, enforces))
+        output::print(&self.render_config(upstream, servers, enforces))
     }
 
     /// Renders the client's configuration. If the format allows comments, the first line says

@@ -12,10 +12,10 @@ use crate::api::endpoints::{
     DeleteUpstream, GetUpstream, ListUpstreams, PutUpstream, TestUpstream,
 };
 use crate::api::types::{Upstream, UpstreamPin, UpstreamRequest, UpstreamTestQuery};
-use crate::cli::connection::RemoteRegistryArgs;
+use crate::cli::connection::{Connection, RemoteRegistryArgs};
 use crate::cli::output;
 use crate::cli::output::Format;
-use crate::cli::upstream::client_config::MirrorClient;
+use crate::cli::upstream::client_config::{MirrorClient, nearest_first};
 use crate::cli::upstream::table::{render, render_added, render_test};
 use crate::client::{Client, Failure};
 use crate::util::request_failure::INVALID_CERTIFICATE_TEXT;
@@ -272,7 +272,8 @@ async fn put_pins(
     put(client, name, request).await
 }
 
-pub async fn run(command: Command, client: Client, format: Format) -> Result<(), Failure> {
+pub async fn run(command: Command, connection: Connection, format: Format) -> Result<(), Failure> {
+    let client = connection.clone().open()?;
     match command {
         Command::Add {
             name,
@@ -413,7 +414,11 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
         } => {
             let name = valid_name(&name)?;
             let upstream = client.send(GetUpstream { name }).await?;
-            kind.print(&client, &upstream, enforce).await
+            let servers = match connection.data_dir {
+                Some(_) => connection.registries()?,
+                None => nearest_first(&client).await,
+            };
+            kind.print(&servers, &upstream, enforce)
         }
     }
 }
