@@ -365,6 +365,7 @@ impl Kind for WebhookSpec {
             true => default_events(&format, old),
             false => self.events.clone(),
         };
+        let is_new = old.is_none();
         let old = old.cloned().unwrap_or_else(|| pb::WebhookRecord {
             registry: object.context.origin.clone(),
             ..pb::WebhookRecord::default()
@@ -384,6 +385,12 @@ impl Kind for WebhookSpec {
             ..pb::WebhookRecord::default()
         };
         let new = Webhook::from_record(object.name, record).map_err(|error| invalid("", error))?;
+        if is_new && new.settings.registry.is_empty() {
+            return Err(invalid(
+                "registry",
+                "this node has no address for the payloads; set the registry URL that clients use",
+            ));
+        }
         let step = Step::PutWebhook(pb::PutWebhook {
             name: new.name,
             webhook: Some(new.settings.clone()),

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
+use axum::http::request::Parts;
 use serde::Serialize;
 
 use crate::api::admin::call::{Api, ApiError, Caller};
@@ -11,6 +12,7 @@ use crate::model::access::networks::Networks;
 use crate::model::oci::{Algorithm, Digest};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::configuration_step::Body as Step;
+use crate::model::topology::AdminSocket;
 use crate::registry::Registry;
 use crate::state::View;
 
@@ -121,6 +123,18 @@ pub struct Context {
     pub has_accounts: bool,
     pub secrets: BTreeMap<String, String>,
     pub prune: bool,
+}
+
+/// Returns the URL at which the client reached this registry. The host of a request on the admin socket
+/// is a placeholder, so this returns the node's first published URL for it.
+pub fn registry_url(api: &Api, request: &Parts) -> Option<String> {
+    if request.extensions.get::<AdminSocket>().is_none() {
+        return api.login.request_origin(request).origin;
+    }
+    match &api.registry {
+        Some(registry) => registry.urls().into_iter().next(),
+        None => api.login.proxies().external_urls.first().cloned(),
+    }
 }
 
 impl Context {

@@ -6,7 +6,7 @@ use axum::http::request::Parts;
 
 use crate::api::admin::call::{Api, ApiError, ApiResult, Caller, Route, UnreadBody, route};
 use crate::api::admin::call::{QueryParams, parse_query};
-use crate::api::admin::configuration::kind::{Context, STORED_SECRET};
+use crate::api::admin::configuration::kind::{Context, STORED_SECRET, registry_url};
 use crate::api::admin::configuration::plan::{Planned, dump, plan};
 use crate::api::admin::effects::{Transition, blocks};
 use crate::api::endpoints::{self, APPLY_ACTION, DUMP_ACTION, PLAN_ACTION};
@@ -55,7 +55,7 @@ async fn plan_request(
     parts: &Parts,
     body: UnreadBody<ConfigurationRequest>,
 ) -> Result<(Planned, Option<String>), ApiError> {
-    let origin = api.login.request_origin(parts).origin.unwrap_or_default();
+    let origin = registry_url(api, parts).unwrap_or_default();
     let request = body.read_up_to(MAX_CONFIGURATION_BYTES).await?;
     // The plan must see `admin`, which the file may declare too.
     api.await_first_account().await?;

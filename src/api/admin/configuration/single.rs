@@ -10,7 +10,9 @@ use axum::Json;
 use axum::http::request::Parts;
 
 use crate::api::admin::call::{Api, ApiError, ApiResult, Caller};
-use crate::api::admin::configuration::kind::{Context, Error, Kind, Object, Placeholders};
+use crate::api::admin::configuration::kind::{
+    Context, Error, Kind, Object, Placeholders, registry_url,
+};
 use crate::api::admin::effects::Transition;
 use crate::api::types::{GroupSpec, Update, WithEffects};
 use crate::model::proto::state::v1::configuration_step::Body as Step;
@@ -45,7 +47,7 @@ impl<K: Kind + Default + Send + 'static> Edit<K> {
         name: &str,
         request: Option<&Parts>,
     ) -> Result<Edit<K>, ApiError> {
-        let origin = request.and_then(|parts| api.login.request_origin(parts).origin);
+        let origin = request.and_then(|parts| registry_url(api, parts));
         let context = Context::new(
             api,
             caller,
