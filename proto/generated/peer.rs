@@ -513,8 +513,10 @@ pub struct ServiceReport {
     pub witness_urls: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// For each region, the Unix time before which it has every replica that became due.
     #[prost(btree_map = "string, uint64", tag = "220")]
-    pub complete_as_of_ms:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, u64>,
+    pub complete_as_of_ms: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
     /// when the node first observed pending replicas
     #[prost(uint64, optional, tag = "221")]
     pub tracks_replicas_since_ms: ::core::option::Option<u64>,
@@ -1127,7 +1129,10 @@ pub struct AuditScope {
     pub administers: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
     /// For each prefix that sets `delegate`, whether the value includes `audit`.
     #[prost(btree_map = "string, bool", tag = "2")]
-    pub delegations: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, bool>,
+    pub delegations: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        bool,
+    >,
     /// the accounts with a grant in those repositories
     #[prost(string, repeated, tag = "3")]
     pub members: ::prost::alloc::vec::Vec<::prost::alloc::string::String>,
@@ -1333,7 +1338,17 @@ pub struct UploadRefused {
 }
 /// Nested message and enum types in `UploadRefused`.
 pub mod upload_refused {
-    #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash, PartialOrd, Ord, ::prost::Enumeration)]
+    #[derive(
+        Clone,
+        Copy,
+        Debug,
+        PartialEq,
+        Eq,
+        Hash,
+        PartialOrd,
+        Ord,
+        ::prost::Enumeration
+    )]
     #[repr(i32)]
     pub enum Why {
         Unspecified = 0,
@@ -2020,10 +2035,10 @@ pub mod raft_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
-        clippy::double_must_use
+        clippy::double_must_use,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Raft replication and elections.
     #[derive(Debug, Clone)]
     pub struct RaftClient<T> {
@@ -2055,18 +2070,22 @@ pub mod raft_client {
             let inner = tonic::client::Grpc::with_origin(inner, origin);
             Self { inner }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> RaftClient<InterceptedService<T, F>>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> RaftClient<InterceptedService<T, F>>
         where
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             RaftClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -2105,11 +2124,18 @@ pub mod raft_client {
             &mut self,
             request: impl tonic::IntoRequest<super::AppendRequest>,
         ) -> std::result::Result<tonic::Response<super::AppendResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Raft/Append");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Raft/Append",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Raft", "Append"));
@@ -2119,11 +2145,18 @@ pub mod raft_client {
             &mut self,
             request: impl tonic::IntoRequest<super::VoteRequest>,
         ) -> std::result::Result<tonic::Response<super::VoteResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Raft/Vote");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Raft/Vote",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Raft", "Vote"));
@@ -2133,11 +2166,18 @@ pub mod raft_client {
             &mut self,
             request: impl tonic::IntoRequest<super::VoteRequest>,
         ) -> std::result::Result<tonic::Response<super::VoteResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Raft/PreVote");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Raft/PreVote",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Raft", "PreVote"));
@@ -2147,12 +2187,22 @@ pub mod raft_client {
         pub async fn snapshot(
             &mut self,
             request: impl tonic::IntoStreamingRequest<Message = super::SnapshotPiece>,
-        ) -> std::result::Result<tonic::Response<super::SnapshotResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::SnapshotResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Raft/Snapshot");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Raft/Snapshot",
+            );
             let mut req = request.into_streaming_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Raft", "Snapshot"));
@@ -2163,13 +2213,22 @@ pub mod raft_client {
         pub async fn snapshot_held(
             &mut self,
             request: impl tonic::IntoRequest<super::SnapshotHeldRequest>,
-        ) -> std::result::Result<tonic::Response<super::SnapshotHeldResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::SnapshotHeldResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Raft/SnapshotHeld");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Raft/SnapshotHeld",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Raft", "SnapshotHeld"));
@@ -2178,14 +2237,22 @@ pub mod raft_client {
         pub async fn transfer_leader(
             &mut self,
             request: impl tonic::IntoRequest<super::TransferLeaderRequest>,
-        ) -> std::result::Result<tonic::Response<super::TransferLeaderResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::TransferLeaderResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Raft/TransferLeader");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Raft/TransferLeader",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Raft", "TransferLeader"));
@@ -2201,7 +2268,7 @@ pub mod raft_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
-        clippy::double_must_use
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with RaftServer.
@@ -2223,17 +2290,26 @@ pub mod raft_server {
         async fn snapshot(
             &self,
             request: tonic::Request<tonic::Streaming<super::SnapshotPiece>>,
-        ) -> std::result::Result<tonic::Response<super::SnapshotResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SnapshotResponse>,
+            tonic::Status,
+        >;
         /// Returns how much of a snapshot file an interrupted stream delivered, so that the next stream
         /// can resume there. A node whose release lacks this call receives the entire file.
         async fn snapshot_held(
             &self,
             request: tonic::Request<super::SnapshotHeldRequest>,
-        ) -> std::result::Result<tonic::Response<super::SnapshotHeldResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SnapshotHeldResponse>,
+            tonic::Status,
+        >;
         async fn transfer_leader(
             &self,
             request: tonic::Request<super::TransferLeaderRequest>,
-        ) -> std::result::Result<tonic::Response<super::TransferLeaderResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::TransferLeaderResponse>,
+            tonic::Status,
+        >;
     }
     /// Raft replication and elections.
     #[derive(Debug)]
@@ -2257,7 +2333,10 @@ pub mod raft_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -2312,15 +2391,21 @@ pub mod raft_server {
                 "/roadstead.peer.v1.Raft/Append" => {
                     #[allow(non_camel_case_types)]
                     struct AppendSvc<T: Raft>(pub Arc<T>);
-                    impl<T: Raft> tonic::server::UnaryService<super::AppendRequest> for AppendSvc<T> {
+                    impl<T: Raft> tonic::server::UnaryService<super::AppendRequest>
+                    for AppendSvc<T> {
                         type Response = super::AppendResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AppendRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Raft>::append(&inner, request).await };
+                            let fut = async move {
+                                <T as Raft>::append(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2349,15 +2434,21 @@ pub mod raft_server {
                 "/roadstead.peer.v1.Raft/Vote" => {
                     #[allow(non_camel_case_types)]
                     struct VoteSvc<T: Raft>(pub Arc<T>);
-                    impl<T: Raft> tonic::server::UnaryService<super::VoteRequest> for VoteSvc<T> {
+                    impl<T: Raft> tonic::server::UnaryService<super::VoteRequest>
+                    for VoteSvc<T> {
                         type Response = super::VoteResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::VoteRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Raft>::vote(&inner, request).await };
+                            let fut = async move {
+                                <T as Raft>::vote(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2386,15 +2477,21 @@ pub mod raft_server {
                 "/roadstead.peer.v1.Raft/PreVote" => {
                     #[allow(non_camel_case_types)]
                     struct PreVoteSvc<T: Raft>(pub Arc<T>);
-                    impl<T: Raft> tonic::server::UnaryService<super::VoteRequest> for PreVoteSvc<T> {
+                    impl<T: Raft> tonic::server::UnaryService<super::VoteRequest>
+                    for PreVoteSvc<T> {
                         type Response = super::VoteResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::VoteRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Raft>::pre_vote(&inner, request).await };
+                            let fut = async move {
+                                <T as Raft>::pre_vote(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2423,15 +2520,25 @@ pub mod raft_server {
                 "/roadstead.peer.v1.Raft/Snapshot" => {
                     #[allow(non_camel_case_types)]
                     struct SnapshotSvc<T: Raft>(pub Arc<T>);
-                    impl<T: Raft> tonic::server::ClientStreamingService<super::SnapshotPiece> for SnapshotSvc<T> {
+                    impl<
+                        T: Raft,
+                    > tonic::server::ClientStreamingService<super::SnapshotPiece>
+                    for SnapshotSvc<T> {
                         type Response = super::SnapshotResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
-                            request: tonic::Request<tonic::Streaming<super::SnapshotPiece>>,
+                            request: tonic::Request<
+                                tonic::Streaming<super::SnapshotPiece>,
+                            >,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Raft>::snapshot(&inner, request).await };
+                            let fut = async move {
+                                <T as Raft>::snapshot(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2460,16 +2567,21 @@ pub mod raft_server {
                 "/roadstead.peer.v1.Raft/SnapshotHeld" => {
                     #[allow(non_camel_case_types)]
                     struct SnapshotHeldSvc<T: Raft>(pub Arc<T>);
-                    impl<T: Raft> tonic::server::UnaryService<super::SnapshotHeldRequest> for SnapshotHeldSvc<T> {
+                    impl<T: Raft> tonic::server::UnaryService<super::SnapshotHeldRequest>
+                    for SnapshotHeldSvc<T> {
                         type Response = super::SnapshotHeldResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::SnapshotHeldRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Raft>::snapshot_held(&inner, request).await };
+                            let fut = async move {
+                                <T as Raft>::snapshot_held(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2498,16 +2610,23 @@ pub mod raft_server {
                 "/roadstead.peer.v1.Raft/TransferLeader" => {
                     #[allow(non_camel_case_types)]
                     struct TransferLeaderSvc<T: Raft>(pub Arc<T>);
-                    impl<T: Raft> tonic::server::UnaryService<super::TransferLeaderRequest> for TransferLeaderSvc<T> {
+                    impl<
+                        T: Raft,
+                    > tonic::server::UnaryService<super::TransferLeaderRequest>
+                    for TransferLeaderSvc<T> {
                         type Response = super::TransferLeaderResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::TransferLeaderRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Raft>::transfer_leader(&inner, request).await };
+                            let fut = async move {
+                                <T as Raft>::transfer_leader(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2533,19 +2652,25 @@ pub mod raft_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -2575,10 +2700,10 @@ pub mod metadata_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
-        clippy::double_must_use
+        clippy::double_must_use,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Writes to the replicated state, read freshness and node status.
     #[derive(Debug, Clone)]
     pub struct MetadataClient<T> {
@@ -2618,13 +2743,14 @@ pub mod metadata_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             MetadataClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -2664,12 +2790,22 @@ pub mod metadata_client {
         pub async fn propose(
             &mut self,
             request: impl tonic::IntoRequest<super::ProposeRequest>,
-        ) -> std::result::Result<tonic::Response<super::ProposeResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ProposeResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Metadata/Propose");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Metadata/Propose",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Metadata", "Propose"));
@@ -2680,14 +2816,22 @@ pub mod metadata_client {
         pub async fn commit_index(
             &mut self,
             request: impl tonic::IntoRequest<super::CommitIndexRequest>,
-        ) -> std::result::Result<tonic::Response<super::CommitIndexResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CommitIndexResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Metadata/CommitIndex");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Metadata/CommitIndex",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Metadata", "CommitIndex"));
@@ -2697,12 +2841,22 @@ pub mod metadata_client {
         pub async fn applied(
             &mut self,
             request: impl tonic::IntoRequest<super::AppliedRequest>,
-        ) -> std::result::Result<tonic::Response<super::AppliedResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::AppliedResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Metadata/Applied");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Metadata/Applied",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Metadata", "Applied"));
@@ -2712,14 +2866,22 @@ pub mod metadata_client {
         pub async fn node_status(
             &mut self,
             request: impl tonic::IntoRequest<super::NodeStatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::NodeStatusResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::NodeStatusResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Metadata/NodeStatus");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Metadata/NodeStatus",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Metadata", "NodeStatus"));
@@ -2729,14 +2891,22 @@ pub mod metadata_client {
         pub async fn full_status(
             &mut self,
             request: impl tonic::IntoRequest<super::FullStatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::FullStatusResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::FullStatusResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Metadata/FullStatus");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Metadata/FullStatus",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Metadata", "FullStatus"));
@@ -2746,38 +2916,52 @@ pub mod metadata_client {
         pub async fn test_connections(
             &mut self,
             request: impl tonic::IntoRequest<super::TestConnectionsRequest>,
-        ) -> std::result::Result<tonic::Response<super::TestConnectionsResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::TestConnectionsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Metadata/TestConnections");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Metadata/TestConnections",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new(
-                "roadstead.peer.v1.Metadata",
-                "TestConnections",
-            ));
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("roadstead.peer.v1.Metadata", "TestConnections"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Sent by the leader. Checks that this node could use a new arbiter object.
         pub async fn verify_arbiter(
             &mut self,
             request: impl tonic::IntoRequest<super::VerifyArbiterRequest>,
-        ) -> std::result::Result<tonic::Response<super::VerifyArbiterResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::VerifyArbiterResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Metadata/VerifyArbiter");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Metadata/VerifyArbiter",
+            );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new(
-                "roadstead.peer.v1.Metadata",
-                "VerifyArbiter",
-            ));
+            req.extensions_mut()
+                .insert(GrpcMethod::new("roadstead.peer.v1.Metadata", "VerifyArbiter"));
             self.inner.unary(req, path, codec).await
         }
     }
@@ -2790,7 +2974,7 @@ pub mod metadata_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
-        clippy::double_must_use
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with MetadataServer.
@@ -2807,7 +2991,10 @@ pub mod metadata_server {
         async fn commit_index(
             &self,
             request: tonic::Request<super::CommitIndexRequest>,
-        ) -> std::result::Result<tonic::Response<super::CommitIndexResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CommitIndexResponse>,
+            tonic::Status,
+        >;
         /// Sent by the leader. Responds when this node has applied past `above`, or after a timeout.
         async fn applied(
             &self,
@@ -2817,22 +3004,34 @@ pub mod metadata_server {
         async fn node_status(
             &self,
             request: tonic::Request<super::NodeStatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::NodeStatusResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::NodeStatusResponse>,
+            tonic::Status,
+        >;
         /// Like NodeStatus, with the facts from which the caller evaluates the cluster's health.
         async fn full_status(
             &self,
             request: tonic::Request<super::FullStatusRequest>,
-        ) -> std::result::Result<tonic::Response<super::FullStatusResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::FullStatusResponse>,
+            tonic::Status,
+        >;
         /// Opens a new connection to each reachable peer, and returns the results.
         async fn test_connections(
             &self,
             request: tonic::Request<super::TestConnectionsRequest>,
-        ) -> std::result::Result<tonic::Response<super::TestConnectionsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::TestConnectionsResponse>,
+            tonic::Status,
+        >;
         /// Sent by the leader. Checks that this node could use a new arbiter object.
         async fn verify_arbiter(
             &self,
             request: tonic::Request<super::VerifyArbiterRequest>,
-        ) -> std::result::Result<tonic::Response<super::VerifyArbiterResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::VerifyArbiterResponse>,
+            tonic::Status,
+        >;
     }
     /// Writes to the replicated state, read freshness and node status.
     #[derive(Debug)]
@@ -2856,7 +3055,10 @@ pub mod metadata_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -2911,16 +3113,21 @@ pub mod metadata_server {
                 "/roadstead.peer.v1.Metadata/Propose" => {
                     #[allow(non_camel_case_types)]
                     struct ProposeSvc<T: Metadata>(pub Arc<T>);
-                    impl<T: Metadata> tonic::server::UnaryService<super::ProposeRequest> for ProposeSvc<T> {
+                    impl<T: Metadata> tonic::server::UnaryService<super::ProposeRequest>
+                    for ProposeSvc<T> {
                         type Response = super::ProposeResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ProposeRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Metadata>::propose(&inner, request).await };
+                            let fut = async move {
+                                <T as Metadata>::propose(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2949,16 +3156,23 @@ pub mod metadata_server {
                 "/roadstead.peer.v1.Metadata/CommitIndex" => {
                     #[allow(non_camel_case_types)]
                     struct CommitIndexSvc<T: Metadata>(pub Arc<T>);
-                    impl<T: Metadata> tonic::server::UnaryService<super::CommitIndexRequest> for CommitIndexSvc<T> {
+                    impl<
+                        T: Metadata,
+                    > tonic::server::UnaryService<super::CommitIndexRequest>
+                    for CommitIndexSvc<T> {
                         type Response = super::CommitIndexResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CommitIndexRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Metadata>::commit_index(&inner, request).await };
+                            let fut = async move {
+                                <T as Metadata>::commit_index(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -2987,16 +3201,21 @@ pub mod metadata_server {
                 "/roadstead.peer.v1.Metadata/Applied" => {
                     #[allow(non_camel_case_types)]
                     struct AppliedSvc<T: Metadata>(pub Arc<T>);
-                    impl<T: Metadata> tonic::server::UnaryService<super::AppliedRequest> for AppliedSvc<T> {
+                    impl<T: Metadata> tonic::server::UnaryService<super::AppliedRequest>
+                    for AppliedSvc<T> {
                         type Response = super::AppliedResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AppliedRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Metadata>::applied(&inner, request).await };
+                            let fut = async move {
+                                <T as Metadata>::applied(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3025,16 +3244,23 @@ pub mod metadata_server {
                 "/roadstead.peer.v1.Metadata/NodeStatus" => {
                     #[allow(non_camel_case_types)]
                     struct NodeStatusSvc<T: Metadata>(pub Arc<T>);
-                    impl<T: Metadata> tonic::server::UnaryService<super::NodeStatusRequest> for NodeStatusSvc<T> {
+                    impl<
+                        T: Metadata,
+                    > tonic::server::UnaryService<super::NodeStatusRequest>
+                    for NodeStatusSvc<T> {
                         type Response = super::NodeStatusResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::NodeStatusRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Metadata>::node_status(&inner, request).await };
+                            let fut = async move {
+                                <T as Metadata>::node_status(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3063,16 +3289,23 @@ pub mod metadata_server {
                 "/roadstead.peer.v1.Metadata/FullStatus" => {
                     #[allow(non_camel_case_types)]
                     struct FullStatusSvc<T: Metadata>(pub Arc<T>);
-                    impl<T: Metadata> tonic::server::UnaryService<super::FullStatusRequest> for FullStatusSvc<T> {
+                    impl<
+                        T: Metadata,
+                    > tonic::server::UnaryService<super::FullStatusRequest>
+                    for FullStatusSvc<T> {
                         type Response = super::FullStatusResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::FullStatusRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Metadata>::full_status(&inner, request).await };
+                            let fut = async move {
+                                <T as Metadata>::full_status(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3101,11 +3334,15 @@ pub mod metadata_server {
                 "/roadstead.peer.v1.Metadata/TestConnections" => {
                     #[allow(non_camel_case_types)]
                     struct TestConnectionsSvc<T: Metadata>(pub Arc<T>);
-                    impl<T: Metadata> tonic::server::UnaryService<super::TestConnectionsRequest>
-                        for TestConnectionsSvc<T>
-                    {
+                    impl<
+                        T: Metadata,
+                    > tonic::server::UnaryService<super::TestConnectionsRequest>
+                    for TestConnectionsSvc<T> {
                         type Response = super::TestConnectionsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::TestConnectionsRequest>,
@@ -3142,9 +3379,15 @@ pub mod metadata_server {
                 "/roadstead.peer.v1.Metadata/VerifyArbiter" => {
                     #[allow(non_camel_case_types)]
                     struct VerifyArbiterSvc<T: Metadata>(pub Arc<T>);
-                    impl<T: Metadata> tonic::server::UnaryService<super::VerifyArbiterRequest> for VerifyArbiterSvc<T> {
+                    impl<
+                        T: Metadata,
+                    > tonic::server::UnaryService<super::VerifyArbiterRequest>
+                    for VerifyArbiterSvc<T> {
                         type Response = super::VerifyArbiterResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::VerifyArbiterRequest>,
@@ -3178,19 +3421,25 @@ pub mod metadata_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -3220,10 +3469,10 @@ pub mod drills_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
-        clippy::double_must_use
+        clippy::double_must_use,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Failover drills. A node serves these calls even while a drill has partitioned it.
     #[derive(Debug, Clone)]
     pub struct DrillsClient<T> {
@@ -3263,13 +3512,14 @@ pub mod drills_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             DrillsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -3310,11 +3560,18 @@ pub mod drills_client {
             &mut self,
             request: impl tonic::IntoRequest<super::CutOffRequest>,
         ) -> std::result::Result<tonic::Response<super::CutOffResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Drills/CutOff");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Drills/CutOff",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Drills", "CutOff"));
@@ -3325,14 +3582,22 @@ pub mod drills_client {
         pub async fn simulate_fault(
             &mut self,
             request: impl tonic::IntoRequest<super::SimulateFaultRequest>,
-        ) -> std::result::Result<tonic::Response<super::SimulateFaultResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::SimulateFaultResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Drills/SimulateFault");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Drills/SimulateFault",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Drills", "SimulateFault"));
@@ -3348,7 +3613,7 @@ pub mod drills_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
-        clippy::double_must_use
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with DrillsServer.
@@ -3365,7 +3630,10 @@ pub mod drills_server {
         async fn simulate_fault(
             &self,
             request: tonic::Request<super::SimulateFaultRequest>,
-        ) -> std::result::Result<tonic::Response<super::SimulateFaultResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::SimulateFaultResponse>,
+            tonic::Status,
+        >;
     }
     /// Failover drills. A node serves these calls even while a drill has partitioned it.
     #[derive(Debug)]
@@ -3389,7 +3657,10 @@ pub mod drills_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -3444,15 +3715,21 @@ pub mod drills_server {
                 "/roadstead.peer.v1.Drills/CutOff" => {
                     #[allow(non_camel_case_types)]
                     struct CutOffSvc<T: Drills>(pub Arc<T>);
-                    impl<T: Drills> tonic::server::UnaryService<super::CutOffRequest> for CutOffSvc<T> {
+                    impl<T: Drills> tonic::server::UnaryService<super::CutOffRequest>
+                    for CutOffSvc<T> {
                         type Response = super::CutOffResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CutOffRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Drills>::cut_off(&inner, request).await };
+                            let fut = async move {
+                                <T as Drills>::cut_off(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3481,16 +3758,23 @@ pub mod drills_server {
                 "/roadstead.peer.v1.Drills/SimulateFault" => {
                     #[allow(non_camel_case_types)]
                     struct SimulateFaultSvc<T: Drills>(pub Arc<T>);
-                    impl<T: Drills> tonic::server::UnaryService<super::SimulateFaultRequest> for SimulateFaultSvc<T> {
+                    impl<
+                        T: Drills,
+                    > tonic::server::UnaryService<super::SimulateFaultRequest>
+                    for SimulateFaultSvc<T> {
                         type Response = super::SimulateFaultResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::SimulateFaultRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Drills>::simulate_fault(&inner, request).await };
+                            let fut = async move {
+                                <T as Drills>::simulate_fault(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3516,19 +3800,25 @@ pub mod drills_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -3558,10 +3848,10 @@ pub mod cluster_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
-        clippy::double_must_use
+        clippy::double_must_use,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Cluster discovery, joining and certificate enrollment.
     #[derive(Debug, Clone)]
     pub struct ClusterClient<T> {
@@ -3601,13 +3891,14 @@ pub mod cluster_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             ClusterClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -3647,11 +3938,18 @@ pub mod cluster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::HelloRequest>,
         ) -> std::result::Result<tonic::Response<super::HelloResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Cluster/Hello");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Cluster/Hello",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Cluster", "Hello"));
@@ -3662,11 +3960,18 @@ pub mod cluster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::JoinRequest>,
         ) -> std::result::Result<tonic::Response<super::JoinResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Cluster/Join");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Cluster/Join",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Cluster", "Join"));
@@ -3679,11 +3984,18 @@ pub mod cluster_client {
             &mut self,
             request: impl tonic::IntoRequest<super::EnrollRequest>,
         ) -> std::result::Result<tonic::Response<super::EnrollResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Cluster/Enroll");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Cluster/Enroll",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Cluster", "Enroll"));
@@ -3699,7 +4011,7 @@ pub mod cluster_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
-        clippy::double_must_use
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with ClusterServer.
@@ -3745,7 +4057,10 @@ pub mod cluster_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -3800,15 +4115,21 @@ pub mod cluster_server {
                 "/roadstead.peer.v1.Cluster/Hello" => {
                     #[allow(non_camel_case_types)]
                     struct HelloSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::HelloRequest> for HelloSvc<T> {
+                    impl<T: Cluster> tonic::server::UnaryService<super::HelloRequest>
+                    for HelloSvc<T> {
                         type Response = super::HelloResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::HelloRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Cluster>::hello(&inner, request).await };
+                            let fut = async move {
+                                <T as Cluster>::hello(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3837,15 +4158,21 @@ pub mod cluster_server {
                 "/roadstead.peer.v1.Cluster/Join" => {
                     #[allow(non_camel_case_types)]
                     struct JoinSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::JoinRequest> for JoinSvc<T> {
+                    impl<T: Cluster> tonic::server::UnaryService<super::JoinRequest>
+                    for JoinSvc<T> {
                         type Response = super::JoinResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::JoinRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Cluster>::join(&inner, request).await };
+                            let fut = async move {
+                                <T as Cluster>::join(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3874,15 +4201,21 @@ pub mod cluster_server {
                 "/roadstead.peer.v1.Cluster/Enroll" => {
                     #[allow(non_camel_case_types)]
                     struct EnrollSvc<T: Cluster>(pub Arc<T>);
-                    impl<T: Cluster> tonic::server::UnaryService<super::EnrollRequest> for EnrollSvc<T> {
+                    impl<T: Cluster> tonic::server::UnaryService<super::EnrollRequest>
+                    for EnrollSvc<T> {
                         type Response = super::EnrollResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::EnrollRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Cluster>::enroll(&inner, request).await };
+                            let fut = async move {
+                                <T as Cluster>::enroll(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -3908,19 +4241,25 @@ pub mod cluster_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -3950,10 +4289,10 @@ pub mod members_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
-        clippy::double_must_use
+        clippy::double_must_use,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Calls about one node's local records and blob volume. Only members may make them.
     #[derive(Debug, Clone)]
     pub struct MembersClient<T> {
@@ -3993,13 +4332,14 @@ pub mod members_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             MembersClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -4037,12 +4377,22 @@ pub mod members_client {
         pub async fn audit_log(
             &mut self,
             request: impl tonic::IntoRequest<super::AuditLogRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuditLogResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::AuditLogResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Members/AuditLog");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Members/AuditLog",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Members", "AuditLog"));
@@ -4051,14 +4401,22 @@ pub mod members_client {
         pub async fn pull_records(
             &mut self,
             request: impl tonic::IntoRequest<super::PullRecordsRequest>,
-        ) -> std::result::Result<tonic::Response<super::PullRecordsResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::PullRecordsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Members/PullRecords");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Members/PullRecords",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Members", "PullRecords"));
@@ -4068,14 +4426,22 @@ pub mod members_client {
         pub async fn push_activity(
             &mut self,
             request: impl tonic::IntoRequest<super::PushActivityRequest>,
-        ) -> std::result::Result<tonic::Response<super::PushActivityResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::PushActivityResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Members/PushActivity");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Members/PushActivity",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Members", "PushActivity"));
@@ -4084,12 +4450,22 @@ pub mod members_client {
         pub async fn volume_use(
             &mut self,
             request: impl tonic::IntoRequest<super::VolumeUseRequest>,
-        ) -> std::result::Result<tonic::Response<super::VolumeUseResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::VolumeUseResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Members/VolumeUse");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Members/VolumeUse",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Members", "VolumeUse"));
@@ -4099,54 +4475,76 @@ pub mod members_client {
         pub async fn plan_early_collection(
             &mut self,
             request: impl tonic::IntoRequest<super::PlanEarlyCollectionRequest>,
-        ) -> std::result::Result<tonic::Response<super::PlanEarlyCollectionResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::PlanEarlyCollectionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/roadstead.peer.v1.Members/PlanEarlyCollection",
             );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new(
-                "roadstead.peer.v1.Members",
-                "PlanEarlyCollection",
-            ));
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("roadstead.peer.v1.Members", "PlanEarlyCollection"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Starts the pass of `gc run --now`.
         pub async fn start_early_collection(
             &mut self,
             request: impl tonic::IntoRequest<super::StartEarlyCollectionRequest>,
-        ) -> std::result::Result<tonic::Response<super::StartEarlyCollectionResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::StartEarlyCollectionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
             let path = http::uri::PathAndQuery::from_static(
                 "/roadstead.peer.v1.Members/StartEarlyCollection",
             );
             let mut req = request.into_request();
-            req.extensions_mut().insert(GrpcMethod::new(
-                "roadstead.peer.v1.Members",
-                "StartEarlyCollection",
-            ));
+            req.extensions_mut()
+                .insert(
+                    GrpcMethod::new("roadstead.peer.v1.Members", "StartEarlyCollection"),
+                );
             self.inner.unary(req, path, codec).await
         }
         /// Ends the node's wait for its first fill.
         pub async fn end_first_fill(
             &mut self,
             request: impl tonic::IntoRequest<super::EndFirstFillRequest>,
-        ) -> std::result::Result<tonic::Response<super::EndFirstFillResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::EndFirstFillResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Members/EndFirstFill");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Members/EndFirstFill",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Members", "EndFirstFill"));
@@ -4162,7 +4560,7 @@ pub mod members_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
-        clippy::double_must_use
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with MembersServer.
@@ -4171,35 +4569,56 @@ pub mod members_server {
         async fn audit_log(
             &self,
             request: tonic::Request<super::AuditLogRequest>,
-        ) -> std::result::Result<tonic::Response<super::AuditLogResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::AuditLogResponse>,
+            tonic::Status,
+        >;
         async fn pull_records(
             &self,
             request: tonic::Request<super::PullRecordsRequest>,
-        ) -> std::result::Result<tonic::Response<super::PullRecordsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::PullRecordsResponse>,
+            tonic::Status,
+        >;
         /// Returns the repositories with recent push activity. A witness has none.
         async fn push_activity(
             &self,
             request: tonic::Request<super::PushActivityRequest>,
-        ) -> std::result::Result<tonic::Response<super::PushActivityResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::PushActivityResponse>,
+            tonic::Status,
+        >;
         async fn volume_use(
             &self,
             request: tonic::Request<super::VolumeUseRequest>,
-        ) -> std::result::Result<tonic::Response<super::VolumeUseResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::VolumeUseResponse>,
+            tonic::Status,
+        >;
         /// Previews `gc run --now`.
         async fn plan_early_collection(
             &self,
             request: tonic::Request<super::PlanEarlyCollectionRequest>,
-        ) -> std::result::Result<tonic::Response<super::PlanEarlyCollectionResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::PlanEarlyCollectionResponse>,
+            tonic::Status,
+        >;
         /// Starts the pass of `gc run --now`.
         async fn start_early_collection(
             &self,
             request: tonic::Request<super::StartEarlyCollectionRequest>,
-        ) -> std::result::Result<tonic::Response<super::StartEarlyCollectionResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::StartEarlyCollectionResponse>,
+            tonic::Status,
+        >;
         /// Ends the node's wait for its first fill.
         async fn end_first_fill(
             &self,
             request: tonic::Request<super::EndFirstFillRequest>,
-        ) -> std::result::Result<tonic::Response<super::EndFirstFillResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::EndFirstFillResponse>,
+            tonic::Status,
+        >;
     }
     /// Calls about one node's local records and blob volume. Only members may make them.
     #[derive(Debug)]
@@ -4223,7 +4642,10 @@ pub mod members_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -4278,16 +4700,21 @@ pub mod members_server {
                 "/roadstead.peer.v1.Members/AuditLog" => {
                     #[allow(non_camel_case_types)]
                     struct AuditLogSvc<T: Members>(pub Arc<T>);
-                    impl<T: Members> tonic::server::UnaryService<super::AuditLogRequest> for AuditLogSvc<T> {
+                    impl<T: Members> tonic::server::UnaryService<super::AuditLogRequest>
+                    for AuditLogSvc<T> {
                         type Response = super::AuditLogResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AuditLogRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Members>::audit_log(&inner, request).await };
+                            let fut = async move {
+                                <T as Members>::audit_log(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4316,16 +4743,23 @@ pub mod members_server {
                 "/roadstead.peer.v1.Members/PullRecords" => {
                     #[allow(non_camel_case_types)]
                     struct PullRecordsSvc<T: Members>(pub Arc<T>);
-                    impl<T: Members> tonic::server::UnaryService<super::PullRecordsRequest> for PullRecordsSvc<T> {
+                    impl<
+                        T: Members,
+                    > tonic::server::UnaryService<super::PullRecordsRequest>
+                    for PullRecordsSvc<T> {
                         type Response = super::PullRecordsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::PullRecordsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Members>::pull_records(&inner, request).await };
+                            let fut = async move {
+                                <T as Members>::pull_records(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4354,16 +4788,23 @@ pub mod members_server {
                 "/roadstead.peer.v1.Members/PushActivity" => {
                     #[allow(non_camel_case_types)]
                     struct PushActivitySvc<T: Members>(pub Arc<T>);
-                    impl<T: Members> tonic::server::UnaryService<super::PushActivityRequest> for PushActivitySvc<T> {
+                    impl<
+                        T: Members,
+                    > tonic::server::UnaryService<super::PushActivityRequest>
+                    for PushActivitySvc<T> {
                         type Response = super::PushActivityResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::PushActivityRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Members>::push_activity(&inner, request).await };
+                            let fut = async move {
+                                <T as Members>::push_activity(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4392,16 +4833,21 @@ pub mod members_server {
                 "/roadstead.peer.v1.Members/VolumeUse" => {
                     #[allow(non_camel_case_types)]
                     struct VolumeUseSvc<T: Members>(pub Arc<T>);
-                    impl<T: Members> tonic::server::UnaryService<super::VolumeUseRequest> for VolumeUseSvc<T> {
+                    impl<T: Members> tonic::server::UnaryService<super::VolumeUseRequest>
+                    for VolumeUseSvc<T> {
                         type Response = super::VolumeUseResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::VolumeUseRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Members>::volume_use(&inner, request).await };
+                            let fut = async move {
+                                <T as Members>::volume_use(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -4430,11 +4876,15 @@ pub mod members_server {
                 "/roadstead.peer.v1.Members/PlanEarlyCollection" => {
                     #[allow(non_camel_case_types)]
                     struct PlanEarlyCollectionSvc<T: Members>(pub Arc<T>);
-                    impl<T: Members> tonic::server::UnaryService<super::PlanEarlyCollectionRequest>
-                        for PlanEarlyCollectionSvc<T>
-                    {
+                    impl<
+                        T: Members,
+                    > tonic::server::UnaryService<super::PlanEarlyCollectionRequest>
+                    for PlanEarlyCollectionSvc<T> {
                         type Response = super::PlanEarlyCollectionResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::PlanEarlyCollectionRequest>,
@@ -4471,18 +4921,23 @@ pub mod members_server {
                 "/roadstead.peer.v1.Members/StartEarlyCollection" => {
                     #[allow(non_camel_case_types)]
                     struct StartEarlyCollectionSvc<T: Members>(pub Arc<T>);
-                    impl<T: Members> tonic::server::UnaryService<super::StartEarlyCollectionRequest>
-                        for StartEarlyCollectionSvc<T>
-                    {
+                    impl<
+                        T: Members,
+                    > tonic::server::UnaryService<super::StartEarlyCollectionRequest>
+                    for StartEarlyCollectionSvc<T> {
                         type Response = super::StartEarlyCollectionResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::StartEarlyCollectionRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
                             let fut = async move {
-                                <T as Members>::start_early_collection(&inner, request).await
+                                <T as Members>::start_early_collection(&inner, request)
+                                    .await
                             };
                             Box::pin(fut)
                         }
@@ -4512,9 +4967,15 @@ pub mod members_server {
                 "/roadstead.peer.v1.Members/EndFirstFill" => {
                     #[allow(non_camel_case_types)]
                     struct EndFirstFillSvc<T: Members>(pub Arc<T>);
-                    impl<T: Members> tonic::server::UnaryService<super::EndFirstFillRequest> for EndFirstFillSvc<T> {
+                    impl<
+                        T: Members,
+                    > tonic::server::UnaryService<super::EndFirstFillRequest>
+                    for EndFirstFillSvc<T> {
                         type Response = super::EndFirstFillResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::EndFirstFillRequest>,
@@ -4548,19 +5009,25 @@ pub mod members_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }
@@ -4590,10 +5057,10 @@ pub mod blobs_client {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
-        clippy::double_must_use
+        clippy::double_must_use,
     )]
-    use tonic::codegen::http::Uri;
     use tonic::codegen::*;
+    use tonic::codegen::http::Uri;
     /// Blob lookup, replication and maintenance. Blob content is transferred over plain HTTP requests.
     #[derive(Debug, Clone)]
     pub struct BlobsClient<T> {
@@ -4633,13 +5100,14 @@ pub mod blobs_client {
             F: tonic::service::Interceptor,
             T::ResponseBody: Default,
             T: tonic::codegen::Service<
-                    http::Request<tonic::body::Body>,
-                    Response = http::Response<
-                        <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
-                    >,
+                http::Request<tonic::body::Body>,
+                Response = http::Response<
+                    <T as tonic::client::GrpcService<tonic::body::Body>>::ResponseBody,
                 >,
-            <T as tonic::codegen::Service<http::Request<tonic::body::Body>>>::Error:
-                Into<StdError> + std::marker::Send + std::marker::Sync,
+            >,
+            <T as tonic::codegen::Service<
+                http::Request<tonic::body::Body>,
+            >>::Error: Into<StdError> + std::marker::Send + std::marker::Sync,
         {
             BlobsClient::new(InterceptedService::new(inner, interceptor))
         }
@@ -4678,12 +5146,22 @@ pub mod blobs_client {
         pub async fn receipts(
             &mut self,
             request: impl tonic::IntoRequest<super::ReceiptsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReceiptsResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ReceiptsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Blobs/Receipts");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Blobs/Receipts",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Blobs", "Receipts"));
@@ -4695,11 +5173,18 @@ pub mod blobs_client {
             &mut self,
             request: impl tonic::IntoRequest<super::StatRequest>,
         ) -> std::result::Result<tonic::Response<super::StatResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Blobs/Stat");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Blobs/Stat",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Blobs", "Stat"));
@@ -4710,11 +5195,18 @@ pub mod blobs_client {
             &mut self,
             request: impl tonic::IntoRequest<super::MountRequest>,
         ) -> std::result::Result<tonic::Response<super::MountResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Blobs/Mount");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Blobs/Mount",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Blobs", "Mount"));
@@ -4724,12 +5216,22 @@ pub mod blobs_client {
         pub async fn vouched(
             &mut self,
             request: impl tonic::IntoRequest<super::VouchedRequest>,
-        ) -> std::result::Result<tonic::Response<super::VouchedResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::VouchedResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Blobs/Vouched");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Blobs/Vouched",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Blobs", "Vouched"));
@@ -4740,11 +5242,18 @@ pub mod blobs_client {
             &mut self,
             request: impl tonic::IntoRequest<super::BringRequest>,
         ) -> std::result::Result<tonic::Response<super::BringResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Blobs/Bring");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Blobs/Bring",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Blobs", "Bring"));
@@ -4754,12 +5263,22 @@ pub mod blobs_client {
         pub async fn compare(
             &mut self,
             request: impl tonic::IntoRequest<super::CompareRequest>,
-        ) -> std::result::Result<tonic::Response<super::CompareResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CompareResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Blobs/Compare");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Blobs/Compare",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Blobs", "Compare"));
@@ -4769,13 +5288,22 @@ pub mod blobs_client {
         pub async fn take_copies(
             &mut self,
             request: impl tonic::IntoRequest<super::TakeCopiesRequest>,
-        ) -> std::result::Result<tonic::Response<super::TakeCopiesResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::TakeCopiesResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Blobs/TakeCopies");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Blobs/TakeCopies",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Blobs", "TakeCopies"));
@@ -4786,14 +5314,22 @@ pub mod blobs_client {
         pub async fn plan_collection(
             &mut self,
             request: impl tonic::IntoRequest<super::PlanCollectionRequest>,
-        ) -> std::result::Result<tonic::Response<super::PlanCollectionResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::PlanCollectionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Blobs/PlanCollection");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Blobs/PlanCollection",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Blobs", "PlanCollection"));
@@ -4803,13 +5339,22 @@ pub mod blobs_client {
         pub async fn collection(
             &mut self,
             request: impl tonic::IntoRequest<super::CollectionRequest>,
-        ) -> std::result::Result<tonic::Response<super::CollectionResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::CollectionResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Blobs/Collection");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Blobs/Collection",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Blobs", "Collection"));
@@ -4820,11 +5365,18 @@ pub mod blobs_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ScrubRequest>,
         ) -> std::result::Result<tonic::Response<super::ScrubResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Blobs/Scrub");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Blobs/Scrub",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Blobs", "Scrub"));
@@ -4835,12 +5387,22 @@ pub mod blobs_client {
         pub async fn move_blobs(
             &mut self,
             request: impl tonic::IntoRequest<super::MoveBlobsRequest>,
-        ) -> std::result::Result<tonic::Response<super::MoveBlobsResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::MoveBlobsResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Blobs/MoveBlobs");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Blobs/MoveBlobs",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Blobs", "MoveBlobs"));
@@ -4850,14 +5412,22 @@ pub mod blobs_client {
         pub async fn reclaim_bucket(
             &mut self,
             request: impl tonic::IntoRequest<super::ReclaimBucketRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReclaimBucketResponse>, tonic::Status>
-        {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+        ) -> std::result::Result<
+            tonic::Response<super::ReclaimBucketResponse>,
+            tonic::Status,
+        > {
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path =
-                http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Blobs/ReclaimBucket");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Blobs/ReclaimBucket",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Blobs", "ReclaimBucket"));
@@ -4869,11 +5439,18 @@ pub mod blobs_client {
             &mut self,
             request: impl tonic::IntoRequest<super::ClaimRequest>,
         ) -> std::result::Result<tonic::Response<super::ClaimResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Blobs/Claim");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Blobs/Claim",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Blobs", "Claim"));
@@ -4885,11 +5462,18 @@ pub mod blobs_client {
             &mut self,
             request: impl tonic::IntoRequest<super::AskForRequest>,
         ) -> std::result::Result<tonic::Response<super::AskForResponse>, tonic::Status> {
-            self.inner.ready().await.map_err(|e| {
-                tonic::Status::unknown(format!("Service was not ready: {}", e.into()))
-            })?;
+            self.inner
+                .ready()
+                .await
+                .map_err(|e| {
+                    tonic::Status::unknown(
+                        format!("Service was not ready: {}", e.into()),
+                    )
+                })?;
             let codec = tonic_prost::ProstCodec::default();
-            let path = http::uri::PathAndQuery::from_static("/roadstead.peer.v1.Blobs/AskFor");
+            let path = http::uri::PathAndQuery::from_static(
+                "/roadstead.peer.v1.Blobs/AskFor",
+            );
             let mut req = request.into_request();
             req.extensions_mut()
                 .insert(GrpcMethod::new("roadstead.peer.v1.Blobs", "AskFor"));
@@ -4905,7 +5489,7 @@ pub mod blobs_server {
         missing_docs,
         clippy::wildcard_imports,
         clippy::let_unit_value,
-        clippy::double_must_use
+        clippy::double_must_use,
     )]
     use tonic::codegen::*;
     /// Generated trait containing gRPC methods that should be implemented for use with BlobsServer.
@@ -4915,7 +5499,10 @@ pub mod blobs_server {
         async fn receipts(
             &self,
             request: tonic::Request<super::ReceiptsRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReceiptsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ReceiptsResponse>,
+            tonic::Status,
+        >;
         /// Returns whether this node has each blob's file, and whether it confirms the blob's link to the
         /// repository (A8, A19).
         async fn stat(
@@ -4946,18 +5533,27 @@ pub mod blobs_server {
         async fn take_copies(
             &self,
             request: tonic::Request<super::TakeCopiesRequest>,
-        ) -> std::result::Result<tonic::Response<super::TakeCopiesResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::TakeCopiesResponse>,
+            tonic::Status,
+        >;
         /// A dry run of garbage collection: returns which files would be deleted, and why the other
         /// unreferenced files are kept.
         async fn plan_collection(
             &self,
             request: tonic::Request<super::PlanCollectionRequest>,
-        ) -> std::result::Result<tonic::Response<super::PlanCollectionResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::PlanCollectionResponse>,
+            tonic::Status,
+        >;
         /// Returns the progress of this node's garbage collection, and optionally starts a pass.
         async fn collection(
             &self,
             request: tonic::Request<super::CollectionRequest>,
-        ) -> std::result::Result<tonic::Response<super::CollectionResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::CollectionResponse>,
+            tonic::Status,
+        >;
         /// Returns the progress of this node's scrub, and optionally starts a pass from the first blob.
         async fn scrub(
             &self,
@@ -4968,12 +5564,18 @@ pub mod blobs_server {
         async fn move_blobs(
             &self,
             request: tonic::Request<super::MoveBlobsRequest>,
-        ) -> std::result::Result<tonic::Response<super::MoveBlobsResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::MoveBlobsResponse>,
+            tonic::Status,
+        >;
         /// Resolves a conflict over the bucket prefix in favor of this node.
         async fn reclaim_bucket(
             &self,
             request: tonic::Request<super::ReclaimBucketRequest>,
-        ) -> std::result::Result<tonic::Response<super::ReclaimBucketResponse>, tonic::Status>;
+        ) -> std::result::Result<
+            tonic::Response<super::ReclaimBucketResponse>,
+            tonic::Status,
+        >;
         /// Sent to the leader. Returns the node that should fetch an item from an upstream registry, which
         /// is the first node to claim it.
         async fn claim(
@@ -5009,7 +5611,10 @@ pub mod blobs_server {
                 max_encoding_message_size: None,
             }
         }
-        pub fn with_interceptor<F>(inner: T, interceptor: F) -> InterceptedService<Self, F>
+        pub fn with_interceptor<F>(
+            inner: T,
+            interceptor: F,
+        ) -> InterceptedService<Self, F>
         where
             F: tonic::service::Interceptor,
         {
@@ -5064,15 +5669,21 @@ pub mod blobs_server {
                 "/roadstead.peer.v1.Blobs/Receipts" => {
                     #[allow(non_camel_case_types)]
                     struct ReceiptsSvc<T: Blobs>(pub Arc<T>);
-                    impl<T: Blobs> tonic::server::UnaryService<super::ReceiptsRequest> for ReceiptsSvc<T> {
+                    impl<T: Blobs> tonic::server::UnaryService<super::ReceiptsRequest>
+                    for ReceiptsSvc<T> {
                         type Response = super::ReceiptsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ReceiptsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Blobs>::receipts(&inner, request).await };
+                            let fut = async move {
+                                <T as Blobs>::receipts(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5101,15 +5712,21 @@ pub mod blobs_server {
                 "/roadstead.peer.v1.Blobs/Stat" => {
                     #[allow(non_camel_case_types)]
                     struct StatSvc<T: Blobs>(pub Arc<T>);
-                    impl<T: Blobs> tonic::server::UnaryService<super::StatRequest> for StatSvc<T> {
+                    impl<T: Blobs> tonic::server::UnaryService<super::StatRequest>
+                    for StatSvc<T> {
                         type Response = super::StatResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::StatRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Blobs>::stat(&inner, request).await };
+                            let fut = async move {
+                                <T as Blobs>::stat(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5138,15 +5755,21 @@ pub mod blobs_server {
                 "/roadstead.peer.v1.Blobs/Mount" => {
                     #[allow(non_camel_case_types)]
                     struct MountSvc<T: Blobs>(pub Arc<T>);
-                    impl<T: Blobs> tonic::server::UnaryService<super::MountRequest> for MountSvc<T> {
+                    impl<T: Blobs> tonic::server::UnaryService<super::MountRequest>
+                    for MountSvc<T> {
                         type Response = super::MountResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::MountRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Blobs>::mount(&inner, request).await };
+                            let fut = async move {
+                                <T as Blobs>::mount(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5175,15 +5798,21 @@ pub mod blobs_server {
                 "/roadstead.peer.v1.Blobs/Vouched" => {
                     #[allow(non_camel_case_types)]
                     struct VouchedSvc<T: Blobs>(pub Arc<T>);
-                    impl<T: Blobs> tonic::server::UnaryService<super::VouchedRequest> for VouchedSvc<T> {
+                    impl<T: Blobs> tonic::server::UnaryService<super::VouchedRequest>
+                    for VouchedSvc<T> {
                         type Response = super::VouchedResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::VouchedRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Blobs>::vouched(&inner, request).await };
+                            let fut = async move {
+                                <T as Blobs>::vouched(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5212,15 +5841,21 @@ pub mod blobs_server {
                 "/roadstead.peer.v1.Blobs/Bring" => {
                     #[allow(non_camel_case_types)]
                     struct BringSvc<T: Blobs>(pub Arc<T>);
-                    impl<T: Blobs> tonic::server::UnaryService<super::BringRequest> for BringSvc<T> {
+                    impl<T: Blobs> tonic::server::UnaryService<super::BringRequest>
+                    for BringSvc<T> {
                         type Response = super::BringResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::BringRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Blobs>::bring(&inner, request).await };
+                            let fut = async move {
+                                <T as Blobs>::bring(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5249,15 +5884,21 @@ pub mod blobs_server {
                 "/roadstead.peer.v1.Blobs/Compare" => {
                     #[allow(non_camel_case_types)]
                     struct CompareSvc<T: Blobs>(pub Arc<T>);
-                    impl<T: Blobs> tonic::server::UnaryService<super::CompareRequest> for CompareSvc<T> {
+                    impl<T: Blobs> tonic::server::UnaryService<super::CompareRequest>
+                    for CompareSvc<T> {
                         type Response = super::CompareResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CompareRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Blobs>::compare(&inner, request).await };
+                            let fut = async move {
+                                <T as Blobs>::compare(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5286,16 +5927,21 @@ pub mod blobs_server {
                 "/roadstead.peer.v1.Blobs/TakeCopies" => {
                     #[allow(non_camel_case_types)]
                     struct TakeCopiesSvc<T: Blobs>(pub Arc<T>);
-                    impl<T: Blobs> tonic::server::UnaryService<super::TakeCopiesRequest> for TakeCopiesSvc<T> {
+                    impl<T: Blobs> tonic::server::UnaryService<super::TakeCopiesRequest>
+                    for TakeCopiesSvc<T> {
                         type Response = super::TakeCopiesResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::TakeCopiesRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Blobs>::take_copies(&inner, request).await };
+                            let fut = async move {
+                                <T as Blobs>::take_copies(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5324,16 +5970,23 @@ pub mod blobs_server {
                 "/roadstead.peer.v1.Blobs/PlanCollection" => {
                     #[allow(non_camel_case_types)]
                     struct PlanCollectionSvc<T: Blobs>(pub Arc<T>);
-                    impl<T: Blobs> tonic::server::UnaryService<super::PlanCollectionRequest> for PlanCollectionSvc<T> {
+                    impl<
+                        T: Blobs,
+                    > tonic::server::UnaryService<super::PlanCollectionRequest>
+                    for PlanCollectionSvc<T> {
                         type Response = super::PlanCollectionResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::PlanCollectionRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Blobs>::plan_collection(&inner, request).await };
+                            let fut = async move {
+                                <T as Blobs>::plan_collection(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5362,16 +6015,21 @@ pub mod blobs_server {
                 "/roadstead.peer.v1.Blobs/Collection" => {
                     #[allow(non_camel_case_types)]
                     struct CollectionSvc<T: Blobs>(pub Arc<T>);
-                    impl<T: Blobs> tonic::server::UnaryService<super::CollectionRequest> for CollectionSvc<T> {
+                    impl<T: Blobs> tonic::server::UnaryService<super::CollectionRequest>
+                    for CollectionSvc<T> {
                         type Response = super::CollectionResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::CollectionRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Blobs>::collection(&inner, request).await };
+                            let fut = async move {
+                                <T as Blobs>::collection(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5400,15 +6058,21 @@ pub mod blobs_server {
                 "/roadstead.peer.v1.Blobs/Scrub" => {
                     #[allow(non_camel_case_types)]
                     struct ScrubSvc<T: Blobs>(pub Arc<T>);
-                    impl<T: Blobs> tonic::server::UnaryService<super::ScrubRequest> for ScrubSvc<T> {
+                    impl<T: Blobs> tonic::server::UnaryService<super::ScrubRequest>
+                    for ScrubSvc<T> {
                         type Response = super::ScrubResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ScrubRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Blobs>::scrub(&inner, request).await };
+                            let fut = async move {
+                                <T as Blobs>::scrub(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5437,16 +6101,21 @@ pub mod blobs_server {
                 "/roadstead.peer.v1.Blobs/MoveBlobs" => {
                     #[allow(non_camel_case_types)]
                     struct MoveBlobsSvc<T: Blobs>(pub Arc<T>);
-                    impl<T: Blobs> tonic::server::UnaryService<super::MoveBlobsRequest> for MoveBlobsSvc<T> {
+                    impl<T: Blobs> tonic::server::UnaryService<super::MoveBlobsRequest>
+                    for MoveBlobsSvc<T> {
                         type Response = super::MoveBlobsResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::MoveBlobsRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Blobs>::move_blobs(&inner, request).await };
+                            let fut = async move {
+                                <T as Blobs>::move_blobs(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5475,16 +6144,23 @@ pub mod blobs_server {
                 "/roadstead.peer.v1.Blobs/ReclaimBucket" => {
                     #[allow(non_camel_case_types)]
                     struct ReclaimBucketSvc<T: Blobs>(pub Arc<T>);
-                    impl<T: Blobs> tonic::server::UnaryService<super::ReclaimBucketRequest> for ReclaimBucketSvc<T> {
+                    impl<
+                        T: Blobs,
+                    > tonic::server::UnaryService<super::ReclaimBucketRequest>
+                    for ReclaimBucketSvc<T> {
                         type Response = super::ReclaimBucketResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ReclaimBucketRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut =
-                                async move { <T as Blobs>::reclaim_bucket(&inner, request).await };
+                            let fut = async move {
+                                <T as Blobs>::reclaim_bucket(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5513,15 +6189,21 @@ pub mod blobs_server {
                 "/roadstead.peer.v1.Blobs/Claim" => {
                     #[allow(non_camel_case_types)]
                     struct ClaimSvc<T: Blobs>(pub Arc<T>);
-                    impl<T: Blobs> tonic::server::UnaryService<super::ClaimRequest> for ClaimSvc<T> {
+                    impl<T: Blobs> tonic::server::UnaryService<super::ClaimRequest>
+                    for ClaimSvc<T> {
                         type Response = super::ClaimResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::ClaimRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Blobs>::claim(&inner, request).await };
+                            let fut = async move {
+                                <T as Blobs>::claim(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5550,15 +6232,21 @@ pub mod blobs_server {
                 "/roadstead.peer.v1.Blobs/AskFor" => {
                     #[allow(non_camel_case_types)]
                     struct AskForSvc<T: Blobs>(pub Arc<T>);
-                    impl<T: Blobs> tonic::server::UnaryService<super::AskForRequest> for AskForSvc<T> {
+                    impl<T: Blobs> tonic::server::UnaryService<super::AskForRequest>
+                    for AskForSvc<T> {
                         type Response = super::AskForResponse;
-                        type Future = BoxFuture<tonic::Response<Self::Response>, tonic::Status>;
+                        type Future = BoxFuture<
+                            tonic::Response<Self::Response>,
+                            tonic::Status,
+                        >;
                         fn call(
                             &mut self,
                             request: tonic::Request<super::AskForRequest>,
                         ) -> Self::Future {
                             let inner = Arc::clone(&self.0);
-                            let fut = async move { <T as Blobs>::ask_for(&inner, request).await };
+                            let fut = async move {
+                                <T as Blobs>::ask_for(&inner, request).await
+                            };
                             Box::pin(fut)
                         }
                     }
@@ -5584,19 +6272,25 @@ pub mod blobs_server {
                     };
                     Box::pin(fut)
                 }
-                _ => Box::pin(async move {
-                    let mut response = http::Response::new(tonic::body::Body::default());
-                    let headers = response.headers_mut();
-                    headers.insert(
-                        tonic::Status::GRPC_STATUS,
-                        (tonic::Code::Unimplemented as i32).into(),
-                    );
-                    headers.insert(
-                        http::header::CONTENT_TYPE,
-                        tonic::metadata::GRPC_CONTENT_TYPE,
-                    );
-                    Ok(response)
-                }),
+                _ => {
+                    Box::pin(async move {
+                        let mut response = http::Response::new(
+                            tonic::body::Body::default(),
+                        );
+                        let headers = response.headers_mut();
+                        headers
+                            .insert(
+                                tonic::Status::GRPC_STATUS,
+                                (tonic::Code::Unimplemented as i32).into(),
+                            );
+                        headers
+                            .insert(
+                                http::header::CONTENT_TYPE,
+                                tonic::metadata::GRPC_CONTENT_TYPE,
+                            );
+                        Ok(response)
+                    })
+                }
             }
         }
     }

@@ -1874,7 +1874,10 @@ pub struct NodeSurvey {
     pub counts: ::core::option::Option<NodeCounts>,
     /// IP addresses by server; an empty one is a trusted proxy
     #[prost(btree_map = "string, message", tag = "3")]
-    pub sources: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, Strings>,
+    pub sources: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        Strings,
+    >,
     #[prost(message, optional, tag = "4")]
     pub login: ::core::option::Option<NodeLogin>,
 }
@@ -1896,7 +1899,10 @@ pub struct NodeLogin {
     pub expires_at_ms: u64,
     /// repository patterns by server
     #[prost(btree_map = "string, message", tag = "3")]
-    pub patterns: ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, Strings>,
+    pub patterns: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        Strings,
+    >,
     #[prost(string, optional, tag = "4")]
     pub problem: ::core::option::Option<::prost::alloc::string::String>,
 }
@@ -2327,8 +2333,10 @@ pub struct DrillScheduleRecord {
     pub last_run_ms: u64,
     /// By region: the start of its last completed drill, or else the first run that included it.
     #[prost(btree_map = "string, uint64", tag = "3")]
-    pub waiting_since_ms:
-        ::prost::alloc::collections::BTreeMap<::prost::alloc::string::String, u64>,
+    pub waiting_since_ms: ::prost::alloc::collections::BTreeMap<
+        ::prost::alloc::string::String,
+        u64,
+    >,
 }
 #[derive(Clone, PartialEq, Eq, Hash, ::prost::Message)]
 pub struct TransferRecord {
