@@ -158,10 +158,11 @@ async fn requests_leave_a_silent_region(
     let route = Route::to(cluster.registry(0)).await;
     let balancer = start_balancer(&cluster, &route).await;
     let client = log_in(&balancer, &secret);
-    // Each of these requests can leave an idle connection to r1, which the next one would reuse.
+    // Each of these requests can leave an idle connection to r1, which the next one of its kind would reuse.
     uploads_go_to(&client, "r1").await;
     let download = start_download(&client, &small_image()).await;
     download.bytes().await.unwrap();
+    pull(&client, &secret).await;
     let blob = random_bytes(2, 1000);
     let pushed = client.push_blob("app", &sha256(&blob), blob.clone()).await;
     assert_eq!(pushed.unwrap(), 201);
@@ -173,6 +174,10 @@ async fn requests_leave_a_silent_region(
     assert_ne!(response.headers()["roadstead-region"], "r1");
     let moved = timeout(MAX_FAILOVER_TIME, uploads_go_to(&client, "r2")).await;
     moved.expect("pushes move in time");
+    let blob = random_bytes(3, 1000);
+    let digest = sha256(&blob);
+    let pushed = timeout(MAX_FAILOVER_TIME, client.push_blob("app", &digest, blob)).await;
+    assert_eq!(pushed.expect("the upload moves in time").unwrap(), 201);
 }
 
 #[tokio::test(flavor = "multi_thread")]
