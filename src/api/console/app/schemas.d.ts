@@ -1678,6 +1678,7 @@ export type ScannerStatus = {
   failing: boolean;
   last_error: string | null;
   last_error_at_ms: number | null;
+  old_database_at_ms: number | null;
   queued: number;
   reachable: boolean;
 };
