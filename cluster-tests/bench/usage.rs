@@ -6,6 +6,7 @@ use std::process::Command;
 use std::sync::mpsc;
 use std::time::Duration;
 
+use crate::harness::damage::PROBE_NAME;
 use crate::harness::images::run_checked;
 
 /// The unit of the CPU times in `/proc`, which is the same on all common architectures.
@@ -59,7 +60,10 @@ pub fn allocated_bytes(path: &Path) -> f64 {
     let mut bytes = (metadata.blocks() * 512) as f64;
     if metadata.is_dir() {
         for entry in std::fs::read_dir(path).expect("list a directory") {
-            bytes += allocated_bytes(&entry.expect("a directory entry").path());
+            let child = entry.expect("a directory entry").path();
+            if !child.ends_with(PROBE_NAME) {
+                bytes += allocated_bytes(&child);
+            }
         }
     }
     bytes

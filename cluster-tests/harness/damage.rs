@@ -9,6 +9,9 @@ use roadstead::model::oci::Digest;
 
 use super::client::sha256;
 
+/// The file that a running node creates for an instant in `blobs/staging` and in blob directories.
+pub const PROBE_NAME: &str = ".write-probe";
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Damage {
     FlipStart,
@@ -61,12 +64,13 @@ pub fn flip_bit(file: &Path, offset: usize) {
     file.write_all_at(&[byte[0] ^ 1], offset as u64).unwrap();
 }
 
-/// Returns everything under `dir` except directories, in order.
+/// Returns everything under `dir` except directories and the volume probe's file, in order.
 pub fn files_under(dir: &Path) -> Vec<PathBuf> {
     let mut files = Vec::new();
     for entry in std::fs::read_dir(dir).into_iter().flatten().flatten() {
         match entry.path() {
             path if path.is_dir() => files.extend(files_under(&path)),
+            path if path.ends_with(PROBE_NAME) => {}
             path => files.push(path),
         }
     }

@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 use crate::harness::client::{Client, Image, random_bytes};
 use crate::harness::cluster::Cluster;
 use crate::harness::commands::{output_text, roadstead};
+use crate::harness::damage::PROBE_NAME;
 use crate::harness::wait::eventually;
 use crate::harness::{is_long_run, rounds, seed};
 
@@ -278,7 +279,7 @@ pub fn blobs(cluster: &Cluster, i: usize) -> BTreeSet<String> {
             let name = path.file_name().unwrap().to_str().unwrap().to_owned();
             if path.is_dir() {
                 names(&path, found);
-            } else if !name.ends_with(".crc") {
+            } else if !name.ends_with(".crc") && name != PROBE_NAME {
                 found.insert(name);
             }
         }

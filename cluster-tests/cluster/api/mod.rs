@@ -16,7 +16,7 @@ mod resumable_uploads;
 mod uploads;
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::{Arc, Weak};
 
 use bytes::Bytes;
@@ -28,6 +28,7 @@ use tokio::sync::Mutex;
 
 use crate::harness::client::{Client, Image};
 use crate::harness::cluster::Cluster;
+use crate::harness::damage::files_under;
 
 /// A test cluster and a client for its first region.
 struct Api {
@@ -170,21 +171,10 @@ impl Api {
         let mut blobs = Vec::new();
         for algorithm in ["sha256", "sha512"] {
             let dir = self.cluster.data_dir(0).join("blobs").join(algorithm);
-            collect_files(&dir, &mut blobs);
+            blobs.extend(files_under(&dir));
         }
         blobs.sort();
         (repositories, blobs)
-    }
-}
-
-fn collect_files(dir: &Path, found: &mut Vec<PathBuf>) {
-    for entry in std::fs::read_dir(dir).into_iter().flatten() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            collect_files(&path, found)
-        } else {
-            found.push(path)
-        }
     }
 }
 

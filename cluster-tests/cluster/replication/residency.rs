@@ -1,13 +1,13 @@
 //! Tests data residency (the `regions` policy). Excluded regions serve pulls and accept pushes, but
 //! store no blobs.
 
-use std::path::Path;
 use std::time::Duration;
 
 use reqwest::Method;
 
 use crate::harness::client::{Client, Image, random_bytes};
 use crate::harness::cluster::Cluster;
+use crate::harness::damage::files_under;
 use crate::harness::replicas::blob_file;
 use crate::harness::wait::eventually;
 use crate::lifecycle::policies::{policy, set};
@@ -20,10 +20,6 @@ fn stored_blob_count(cluster: &Cluster, i: usize, image: &Image) -> usize {
     let blobs = image.blobs.iter();
     let stored = blobs.filter(|(digest, _)| blob_file(cluster, i, digest.hex()).exists());
     stored.count()
-}
-
-fn is_empty(dir: &Path) -> bool {
-    std::fs::read_dir(dir).map_or(true, |mut entries| entries.next().is_none())
 }
 
 /// Pulls a blob and returns its `roadstead-source` header.
@@ -92,7 +88,7 @@ async fn excluded_region_stores_no_blobs() {
             i + 1
         );
     }
-    assert!(is_empty(&cluster.data_dir(2).join("blobs/staging")));
+    assert!(files_under(&cluster.data_dir(2).join("blobs/staging")).is_empty());
     let wrong = excluded
         .push_blob(REPOSITORY, &digest, random_bytes(5, 9))
         .await;

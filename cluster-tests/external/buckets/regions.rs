@@ -6,6 +6,7 @@ use std::time::Duration;
 use crate::harness::client::{Image, random_bytes};
 use crate::harness::cluster::Cluster;
 use crate::harness::commands::{expect_success, output_text, roadstead, run_async, run_line};
+use crate::harness::damage::files_under;
 use crate::harness::flaky::Flaky;
 use crate::harness::load::Load;
 use crate::harness::object_stores::TestObjectStore;
@@ -159,15 +160,12 @@ async fn redirects_to_bucket_for_large_layers() {
 /// Replaces the cached blobs of running node `i` with sparse files, as eviction does.
 fn evict_cache(cluster: &Cluster, i: usize) {
     let mut holes = 0;
-    for dir in std::fs::read_dir(cluster.data_dir(i).join("blobs/sha256")).unwrap() {
-        for file in std::fs::read_dir(dir.unwrap().path()).unwrap() {
-            let path = file.unwrap().path();
-            if path.extension().is_none() {
-                let file = std::fs::File::options().write(true).open(path).unwrap();
-                let len = file.metadata().unwrap().len();
-                file.set_len(0).and_then(|()| file.set_len(len)).unwrap();
-                holes += 1;
-            }
+    for path in files_under(&cluster.data_dir(i).join("blobs/sha256")) {
+        if path.extension().is_none() {
+            let file = std::fs::File::options().write(true).open(path).unwrap();
+            let len = file.metadata().unwrap().len();
+            file.set_len(0).and_then(|()| file.set_len(len)).unwrap();
+            holes += 1;
         }
     }
     assert!(holes > 0);

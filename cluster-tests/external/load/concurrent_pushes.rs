@@ -2,10 +2,11 @@
 //! region must store each blob once.
 
 use std::collections::HashSet;
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::time::Duration;
 
 use crate::harness::cluster::Cluster;
+use crate::harness::damage::files_under;
 use crate::harness::layouts::Layout;
 use crate::harness::tools::{Skopeo, Tool};
 use crate::harness::wait::eventually;
@@ -34,17 +35,6 @@ fn push_all(cluster: &Cluster, images: &[&Layout], name: impl Fn(usize) -> Strin
     }
 }
 
-fn collect_files(dir: &Path, found: &mut Vec<PathBuf>) {
-    for entry in std::fs::read_dir(dir).unwrap() {
-        let path = entry.unwrap().path();
-        if path.is_dir() {
-            collect_files(&path, found)
-        } else {
-            found.push(path)
-        }
-    }
-}
-
 /// Waits until each region's `blobs/` holds only the node marker, plus one data file and one
 /// checksum file per blob of several blocks. Duplicates and leftover staging files fail the check.
 async fn assert_stored_once(cluster: &Cluster, images: &[&Layout]) {
@@ -57,8 +47,7 @@ async fn assert_stored_once(cluster: &Cluster, images: &[&Layout]) {
         let dir = cluster.data_dir(i).join("blobs");
         let what = format!("{} has one copy of each blob", cluster.name(i));
         eventually(&what, Duration::from_secs(60), || async {
-            let mut found = Vec::new();
-            collect_files(&dir, &mut found);
+            let found = files_under(&dir);
             let unexpected = found.iter().find(|path| {
                 let name = path.file_name().unwrap().to_str().unwrap();
                 let blob = name.strip_suffix(".crc").unwrap_or(name);

@@ -12,6 +12,7 @@ use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
 use crate::harness::cluster::Cluster;
+use crate::harness::damage::files_under;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn invalid_requests_return_4xx_and_store_nothing() {
@@ -74,18 +75,7 @@ async fn invalid_requests_return_4xx_and_store_nothing() {
 }
 
 fn blobs_stored(cluster: &Cluster) -> Vec<std::path::PathBuf> {
-    let mut found = Vec::new();
-    let root = cluster.data_dir(0).join("blobs/sha256");
-    for prefix in std::fs::read_dir(root).into_iter().flatten().flatten() {
-        for file in std::fs::read_dir(prefix.path())
-            .into_iter()
-            .flatten()
-            .flatten()
-        {
-            found.push(file.path());
-        }
-    }
-    found
+    files_under(&cluster.data_dir(0).join("blobs/sha256"))
 }
 
 /// Uses raw sockets, because HTTP libraries refuse to send these requests.

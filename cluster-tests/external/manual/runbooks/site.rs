@@ -9,6 +9,7 @@ use serde_json::Value;
 use crate::harness::client::{Image, random_bytes};
 use crate::harness::cluster::{Cluster, ROADSTEAD};
 use crate::harness::commands::{expect_success, json, output_text, run_async};
+use crate::harness::damage::files_under;
 use crate::harness::object_stores::TestObjectStore;
 use crate::harness::wait::eventually;
 
@@ -188,8 +189,7 @@ impl Site {
     }
 
     fn evict_cache(&self, i: usize) {
-        let entries = |dir: PathBuf| std::fs::read_dir(dir).unwrap().map(|e| e.unwrap().path());
-        let files = entries(self.cluster.data_dir(i).join("blobs/sha256")).flat_map(entries);
+        let files = files_under(&self.cluster.data_dir(i).join("blobs/sha256")).into_iter();
         for path in files.filter(|path| path.extension().is_none()) {
             let file = std::fs::File::options().write(true).open(path).unwrap();
             let len = file.metadata().unwrap().len();
