@@ -164,7 +164,10 @@ async fn a_backup_from_a_witness_adds_no_generation() {
     let pushed = cluster.client(0).push("app", "v1", &image).await;
     assert_eq!(pushed.unwrap(), 201);
     let witness = cluster.add_region("witness", "witness").await;
-    cluster.wait_members(&[0, 1, witness], TIMEOUT).await;
+    eventually("the witness has joined", TIMEOUT, || async {
+        (cluster.status(0).await?["regions"][2]["state"] == "up").then_some(())
+    })
+    .await;
     cluster.wait_healthy(TIMEOUT).await;
     let (backup, data_dir) = (cluster.dir().join("backup"), cluster.data_dir(witness));
     let (location, data_dir) = (backup.to_str().unwrap(), data_dir.to_str().unwrap());
