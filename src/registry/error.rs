@@ -193,3 +193,16 @@ impl From<pb::Refused> for Error {
         }
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn an_unknown_outcome_comes_from_a_peer_and_a_stop_from_no_node() {
+        let origin = |error: consensus::Error| Error::from(error).origin();
+        let of_peer = Some(FailureOrigin::Peer);
+        assert_eq!(origin(consensus::Error::OutcomeUnknown), of_peer);
+        assert_eq!(origin(consensus::Error::Stopping), None);
+    }
+}

@@ -353,14 +353,12 @@ mod tests {
     fn a_failure_comes_from_this_node_unless_its_type_says_otherwise() {
         use FailureOrigin::{Peer, ThisNode};
 
-        use crate::consensus::Error::{OutcomeUnknown, Stopping};
-
         let disk = std::io::Error::from(std::io::ErrorKind::ResourceBusy);
         for (error, origin) in [
             (Error::from(disk), Some(ThisNode)),
             (Error::DiskFull, Some(ThisNode)),
-            (Error::from(OutcomeUnknown), Some(Peer)),
-            (Error::from(Stopping), None),
+            (Error::WaitedForPeer("x".into()), Some(Peer)),
+            (Error::Declined("x".into()), None),
         ] {
             let failure = Failure::from(error);
             assert_eq!(failure.origin, origin, "{failure:?}");
