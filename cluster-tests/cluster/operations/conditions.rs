@@ -4,11 +4,12 @@ use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use reqwest::Method;
 use serde_json::{Value, json};
 
 use crate::harness::admin::{call, expect_ok, token};
-use crate::harness::client::Client;
+use crate::harness::client::{Client, Image, random_bytes};
 use crate::harness::cluster::Cluster;
 use crate::harness::commands::run_line;
 use crate::harness::issuer::Issuer;
@@ -190,6 +191,38 @@ async fn expiring_access_key_is_a_notice_and_does_not_hide_a_robot() {
     assert_eq!(expiries[1]["subject"], "account robot");
     let robot_seconds = expiries[1]["expires_at_ms"].as_u64().unwrap() / 1000;
     assert_eq!(cluster.metric(0, gauge).await, robot_seconds as f64);
+}
+
+/// The routine test of new connections is five minutes away.
+#[tokio::test(flavor = "multi_thread")]
+async fn firewall_is_found_as_soon_as_it_fails_pushes() {
+    let cluster = Cluster::start(2).await;
+    cluster.wait_healthy(TIMEOUT).await;
+    cluster.refuse_new_connections(0);
+    let client = cluster.client(1);
+    // More layers than the pool has idle connections.
+    let layers = (0..16).map(|seed| random_bytes(seed, 3 << 20));
+    let image = Image::new("firewall", layers.collect());
+    let pushes = async {
+        loop {
+            let uploads = image
+                .blobs
+                .iter()
+                .map(|(digest, bytes)| client.push_blob("team/app", digest, bytes.clone()));
+            join_all(uploads).await;
+            let _ = client.push("team/app", "v1", &image).await;
+        }
+    };
+    let found = eventually("the status shows the firewall", TIMEOUT, || async {
+        let status = cluster.status(1).await?;
+        let found = conditions(&client, "new_connections_fail").await;
+        (status["serving"]["r2"]["pushes"] == "degraded").then_some(found)
+    });
+    let found = tokio::select! {
+        found = found => found,
+        () = pushes => unreachable!("the pushes never end"),
+    };
+    assert_eq!(Vec::from_iter(found.keys()), ["region r2"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -44,12 +44,14 @@ impl Peers {
         failing.map(|(node, _)| *node).collect()
     }
 
-    /// Tests each reachable peer whose last test has failed or is at least `max_age` old. Returns
-    /// the results for those peers.
+    /// Tests each reachable peer whose last test has failed, is at least `max_age` old, or was
+    /// followed by a failed connection. Returns the results for those peers.
     pub(crate) async fn test_new_connections(&self, max_age: Duration) -> BTreeMap<u64, PeerTest> {
         let is_due = |link: &Link| {
-            is_unconnectable(link)
-                || link.is_reachable() && link.connection_tested_at.elapsed() >= max_age
+            let tested_at = link.connection_tested_at;
+            let is_outdated =
+                tested_at.elapsed() >= max_age || link.route.has_failed_dial(tested_at);
+            is_unconnectable(link) || link.is_reachable() && is_outdated
         };
         let mut due = self.by_distance();
         due.retain(|node| self.link(*node, is_due) == Some(true));

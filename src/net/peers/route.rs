@@ -66,6 +66,7 @@ pub struct Route {
 #[derive(Default)]
 struct Activity {
     last_received_at: Mutex<Option<Instant>>,
+    last_dial_failed_at: Mutex<Option<Instant>>,
     closed: CancellationToken,
 }
 
@@ -85,6 +86,12 @@ impl Route {
     pub(crate) fn received_within(&self, window: Duration) -> bool {
         let received_at = self.activity.last_received_at.locked();
         received_at.is_some_and(|at| at.elapsed() < window)
+    }
+
+    /// Returns whether an attempt to open a connection has failed after `since`.
+    pub(super) fn has_failed_dial(&self, since: Instant) -> bool {
+        let failed_at = self.activity.last_dial_failed_at.locked();
+        failed_at.is_some_and(|at| at > since)
     }
 
     /// Fails all connections of this route, including those that are being established.
@@ -178,6 +185,9 @@ impl tower::Service<http::Uri> for RouteConnector {
             // Use a child token: polling a token takes its lock, which would be contended.
             let closed = activity.closed.child_token();
             let dialed = closed.run_until_cancelled(dialer.dial(&path)).await;
+            if matches!(dialed, Some(Err(_))) {
+                *activity.last_dial_failed_at.locked() = Some(Instant::now());
+            }
             Ok(TokioIo::new(RouteStream {
                 inner: dialed.ok_or_else(closed_error)??,
                 closed: Box::pin(closed.cancelled_owned()),

@@ -260,6 +260,11 @@ impl Fault {
                     .any(|dir| dir.starts_with("meta"))
         };
         let is_connected = !faults.iter().any(|it| *it != self && is_cut(it));
+        let has_observer = |region: usize| {
+            let is_down_elsewhere = |it: &Fault| matches!(it, Fault::Down(down) if *down != region);
+            faults.iter().all(|it| !is_cut(it) || is_down_elsewhere(it))
+                && (0..scene.roles.len()).any(|it| it != region && scene.cluster.is_running(it))
+        };
         let has_firewall = faults.iter().any(|it| matches!(it, Fault::Firewall(_)));
         let registries = scene.registries();
         let in_region = |code, region: usize| {
@@ -298,7 +303,7 @@ impl Fault {
             Fault::FailingBucket(region) => return in_region("bucket_failing", region),
             Fault::NearlyFullDisk(region) => return in_region("disk_nearly_full", region),
             Fault::FullDisk(region) => return in_region("disk_full", region),
-            Fault::Firewall(_) if is_connected => ("new_connections_fail", ""),
+            Fault::Firewall(region) if has_observer(region) => ("new_connections_fail", ""),
             Fault::BrokenLink(..) if is_connected && !has_firewall && scene.roles.len() > 2 => {
                 ("link_broken", "")
             }
