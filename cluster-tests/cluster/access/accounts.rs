@@ -164,6 +164,11 @@ async fn the_placeholder_of_the_admin_socket_is_neither_printed_nor_stored() {
             true,
             "r1.example/hub",
         ),
+        (
+            "drill run region-down --region r1".to_owned(),
+            false,
+            "`--server`",
+        ),
         (format!("webhook add ci {service}"), true, "ci"),
         ("webhook list -o json".to_owned(), true, published.as_str()),
     ] {

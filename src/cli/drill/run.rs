@@ -35,6 +35,12 @@ pub async fn run(
     let mut args = command.drill;
     let validated = args.scope.request().validate();
     validated.map_err(|(message, next_step)| Failure::refused(message, next_step))?;
+    if connection.data_dir.is_some() {
+        return Err(Failure::refused(
+            "a drill cannot use `--data-dir`, because it pulls and pushes as a client does",
+            "log in with `roadstead login`, or pass the URLs of all regions with `--server`",
+        ));
+    }
     let client = connection.clone().open()?.quiet();
     let evidence = Evidence::new(
         &client,
