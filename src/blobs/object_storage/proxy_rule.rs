@@ -103,7 +103,7 @@ impl HttpService for ProxyErrors {
             }
             let (head, body) = response.into_parts();
             let mut text = String::from_utf8_lossy(&body.bytes().await?).into_owned();
-            // A store's own errors have a code, or are JSON. Only the first line of others is shown.
+            // A store's own error has a code, or is JSON. Any other body is cut to its first line.
             if !text.contains("<Code>") && !text.trim_start().starts_with('{') {
                 text = if text.contains('<') || text.trim().is_empty() {
                     format!("received{route}")

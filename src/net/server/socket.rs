@@ -81,7 +81,7 @@ impl<S> Socket<S> {
         self.write_blocked.clone()
     }
 
-    /// Returns a flag to set if the connection has no request in flight when it is told to stop.
+    /// Returns the flag that marks a connection as idle at the start of the shutdown.
     pub fn stopped_idle(&self) -> Arc<AtomicBool> {
         self.stopped_idle.clone()
     }
