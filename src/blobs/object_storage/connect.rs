@@ -22,6 +22,7 @@ use crate::blobs::object_storage::connector::{Connector, is_enabled};
 use crate::blobs::object_storage::credentials;
 use crate::blobs::object_storage::credentials::Environment;
 use crate::blobs::object_storage::proxy_rule::ProxyRule;
+use crate::blobs::object_storage::renewal;
 use crate::util::{input_file, tls_trust};
 
 /// The deadline for one request, including its retries after `SlowDown`, timeouts and broken
@@ -243,6 +244,7 @@ pub(super) fn connect_for(
     let arbiter_endpoint = address.access.endpoint.as_ref().filter(|_| is_arbiter);
     let (url, endpoint) = (address.url.as_str(), address.access.endpoint.as_ref());
     let endpoint = endpoint.map(|url| url.as_str().trim_end_matches('/'));
+    // object_store exposes its credential providers only through a client, so each is built twice.
     let (objects, signer) = match scheme {
         ObjectStoreScheme::AmazonS3 => {
             let mut s3 = s3_client_builder(address, env)?.with_retry(retry);
@@ -253,7 +255,8 @@ pub(super) fn connect_for(
             if let Some(region) = arbiter_endpoint.and_then(aws_region) {
                 s3 = s3.with_region(region);
             }
-            into_handles(s3.build()?)
+            let provider = renewal::in_background(s3.clone().build()?.credentials());
+            into_handles(s3.with_credentials(provider).build()?)
         }
         ObjectStoreScheme::GoogleCloudStorage => {
             let options = client_options(address, env, "GOOGLE_")?;
@@ -265,10 +268,17 @@ pub(super) fn connect_for(
             if let Some(endpoint) = endpoint {
                 google = google.with_config(GoogleConfigKey::BaseUrl, endpoint);
             }
-            let google = google.with_client_options(options).with_retry(retry);
+            let google = google
+                .with_client_options(options)
+                .with_retry(retry)
+                .with_http_connector(connector(address, env)?);
+            let plain = google.clone().build()?;
+            // With explicit credentials, the builder would not look for a signing key in the
+            // application default credentials.
             into_handles(
                 google
-                    .with_http_connector(connector(address, env)?)
+                    .with_credentials(renewal::in_background(plain.credentials()))
+                    .with_signing_credentials(plain.signing_credentials().clone())
                     .build()?,
             )
         }
@@ -281,13 +291,12 @@ pub(super) fn connect_for(
             if let Some(endpoint) = endpoint {
                 azure = azure.with_endpoint(endpoint.to_owned());
             }
-            into_handles(
-                azure
-                    .with_client_options(options)
-                    .with_retry(retry)
-                    .with_http_connector(connector(address, env)?)
-                    .build()?,
-            )
+            let azure = azure
+                .with_client_options(options)
+                .with_retry(retry)
+                .with_http_connector(connector(address, env)?);
+            let provider = renewal::in_background(azure.clone().build()?.credentials());
+            into_handles(azure.with_credentials(provider).build()?)
         }
         _ => return Err(invalid(format!("{url} is not a bucket URL"))),
     };

@@ -21,6 +21,7 @@ mod marker_object;
 pub(super) mod probe;
 mod proxy_rule;
 mod redirects;
+mod renewal;
 pub(super) mod store_error;
 pub(super) mod verify;
 pub(super) mod writes;
