@@ -50,7 +50,7 @@ impl Peers {
         let is_due = |link: &Link| {
             let tested_at = link.connection_tested_at;
             let is_outdated =
-                tested_at.elapsed() >= max_age || link.route.has_failed_dial(tested_at);
+                tested_at.elapsed() >= max_age || link.route.has_failed_connection(tested_at);
             is_unconnectable(link) || link.is_reachable() && is_outdated
         };
         let mut due = self.by_distance();

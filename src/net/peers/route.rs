@@ -66,7 +66,7 @@ pub struct Route {
 #[derive(Default)]
 struct Activity {
     last_received_at: Mutex<Option<Instant>>,
-    last_dial_failed_at: Mutex<Option<Instant>>,
+    connection_failed_at: Mutex<Option<Instant>>,
     closed: CancellationToken,
 }
 
@@ -88,9 +88,9 @@ impl Route {
         received_at.is_some_and(|at| at.elapsed() < window)
     }
 
-    /// Returns whether an attempt to open a connection has failed after `since`.
-    pub(super) fn has_failed_dial(&self, since: Instant) -> bool {
-        let failed_at = self.activity.last_dial_failed_at.locked();
+    /// Returns whether a connection has ended after `since` without having received any data.
+    pub(super) fn has_failed_connection(&self, since: Instant) -> bool {
+        let failed_at = self.activity.connection_failed_at.locked();
         failed_at.is_some_and(|at| at > since)
     }
 
@@ -184,14 +184,15 @@ impl tower::Service<http::Uri> for RouteConnector {
         Box::pin(async move {
             // Use a child token: polling a token takes its lock, which would be contended.
             let closed = activity.closed.child_token();
+            let attempt = Attempt {
+                activity,
+                has_received: false,
+            };
             let dialed = closed.run_until_cancelled(dialer.dial(&path)).await;
-            if matches!(dialed, Some(Err(_))) {
-                *activity.last_dial_failed_at.locked() = Some(Instant::now());
-            }
             Ok(TokioIo::new(RouteStream {
                 inner: dialed.ok_or_else(closed_error)??,
                 closed: Box::pin(closed.cancelled_owned()),
-                activity,
+                attempt,
                 reads,
             }))
         })
@@ -203,11 +204,26 @@ fn closed_error() -> io::Error {
     io::Error::new(io::ErrorKind::ConnectionAborted, reason)
 }
 
+/// Records a failure if it is dropped before its connection has received data. A successful dial is no
+/// proof, because a load balancer accepts connections that it cannot forward.
+struct Attempt {
+    activity: Arc<Activity>,
+    has_received: bool,
+}
+
+impl Drop for Attempt {
+    fn drop(&mut self) {
+        if !self.has_received {
+            *self.activity.connection_failed_at.locked() = Some(Instant::now());
+        }
+    }
+}
+
 /// A connection that records when it receives data, and fails once its route is closed.
 pub struct RouteStream {
     inner: Box<dyn Io>,
     closed: Pin<Box<WaitForCancellationFutureOwned>>,
-    activity: Arc<Activity>,
+    attempt: Attempt,
     reads: Arc<AtomicU64>,
 }
 
@@ -237,7 +253,8 @@ impl AsyncRead for RouteStream {
         ready!(self.open(cx)?.poll_read(cx, buf))?;
         if buf.filled().len() > before {
             self.reads.fetch_add(1, Ordering::Relaxed);
-            *self.activity.last_received_at.locked() = Some(Instant::now());
+            self.attempt.has_received = true;
+            *self.attempt.activity.last_received_at.locked() = Some(Instant::now());
         }
         Poll::Ready(Ok(()))
     }
