@@ -168,9 +168,19 @@ impl StatusInputs {
         } else {
             " (regions that share a store count as one)"
         };
+        let drained = self
+            .nodes
+            .iter()
+            .find(|node| node.draining && self.statuses.contains_key(&node.id));
+        let resume = drained.map_or_else(String::new, |node| {
+            format!(
+                ", end the drain with `roadstead region resume {}`",
+                node.region
+            )
+        });
         let condition = codes::ACK_UNMET.of_cluster(format!(
             "{subject} `ack` policy requires {required} regions, but only {available} can store \
-             blobs{sharing}; restore a region, or {remedy}"
+             blobs{sharing}; restore a region{resume}, or {remedy}"
         ));
         let condition = condition.about(format!("prefix {prefix}"));
         condition.with_effect(Yes, pushes)
