@@ -9,6 +9,7 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
+use crate::consensus::commit_progress::CommitProgress;
 use crate::model::conditions::{Code, Condition};
 use crate::model::expiry::Expiry;
 use crate::model::rollout::NodeReport;
@@ -81,6 +82,7 @@ pub(crate) struct Latest {
     pub blocks_pushes: bool,
     /// When each missing route between two responding nodes was first seen.
     pub missing_routes: BTreeMap<(NodeId, NodeId), std::time::Instant>,
+    pub commit_progress: CommitProgress,
     pub waiting: WaitingNodes,
     /// The state of this node's last rollout, if its Helm release takes turns.
     pub rollout: Option<NodeReport>,

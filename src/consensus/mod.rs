@@ -22,6 +22,7 @@
 //! | `Admission`, `Reconciler` | Joins; removals and role or address changes |
 
 pub(crate) mod arbiter;
+mod commit_progress;
 mod erase;
 mod error;
 pub(crate) mod findings;

@@ -193,6 +193,40 @@ async fn expiring_access_key_is_a_notice_and_does_not_hide_a_robot() {
     assert_eq!(cluster.metric(0, gauge).await, robot_seconds as f64);
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn lost_large_packets_stall_writes_although_heartbeats_arrive() {
+    let mut cluster = Cluster::start(3).await;
+    cluster.wait_healthy(TIMEOUT).await;
+    let leader = cluster.leader().await;
+    let follower = (leader + 1) % 3;
+    cluster.kill((leader + 2) % 3);
+    cluster.drop_large_data(leader);
+    let (client, image) = (
+        cluster.client(leader),
+        Image::with_long_manifest("stall", 256 << 10),
+    );
+    let wait_for_pushes = async |expected: &str| {
+        for region in [leader, follower] {
+            eventually(&format!("pushes are {expected}"), TIMEOUT, || async {
+                let status = cluster.status(region).await?;
+                (status["pushes"] == expected).then_some(())
+            })
+            .await;
+        }
+    };
+    let stalled = async {
+        wait_for_pushes("no").await;
+        conditions(&cluster.client(follower), "writes_stalled").await
+    };
+    let (pushed, found) = tokio::join!(client.push("team/app", "v1", &image), stalled);
+    assert_eq!(pushed.unwrap(), 503);
+    assert_eq!(Vec::from_iter(found.keys()), ["cluster"]);
+
+    cluster.heal();
+    wait_for_pushes("yes").await;
+    assert_eq!(client.push("team/app", "v1", &image).await.unwrap(), 201);
+}
+
 /// The routine test of new connections is five minutes away.
 #[tokio::test(flavor = "multi_thread")]
 async fn firewall_is_found_as_soon_as_it_fails_pushes() {

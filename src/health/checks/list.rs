@@ -3,7 +3,7 @@
 use crate::health::drills::Subjects;
 use crate::health::inputs::StatusInputs;
 use crate::health::types::Region;
-use crate::model::conditions::{Condition, normalize};
+use crate::model::conditions::{Condition, codes, normalize};
 use crate::state::query::NodeInfo;
 
 impl StatusInputs {
@@ -41,6 +41,8 @@ impl StatusInputs {
             return Vec::new();
         };
         let reported = self.reported.get(&node.id).into_iter().flatten();
+        // This one concerns every region, so `check_quorum` reports it.
+        let reported = reported.filter(|it| !codes::WRITES_STALLED.matches(it));
         let mut all = Vec::from_iter(reported.cloned().map(|mut condition| {
             condition.nodes = Some([node.id].into());
             // An earlier release names no subject.

@@ -58,6 +58,7 @@ impl StatusInputs {
         let lost_quorum = (!has_quorum).then(|| self.lost_quorum());
         let without_writes = self.halted_log().into_iter().chain(lost_quorum);
         all.extend(without_writes.map(|it| it.with_effect(pulls, No)));
+        all.extend(self.stalled_writes());
         if !has_quorum && needs_quorum_for_tags {
             all.push(
                 codes::TAG_READS_FAIL
@@ -78,6 +79,15 @@ impl StatusInputs {
             all.extend(message.map(|it| code.of_cluster(it)));
         }
         self.check_freshness(all);
+    }
+
+    /// Returns the leader's report that it commits nothing, unless another condition gives the cause.
+    fn stalled_writes(&self) -> Option<Condition> {
+        let leader = self.raft.leader?;
+        let mut reported = self.reported.get(&leader)?.iter();
+        let stall = reported.find(|it| codes::WRITES_STALLED.matches(it))?;
+        (self.has_quorum() && !self.is_halted(leader))
+            .then(|| codes::WRITES_STALLED.of_cluster(stall.message.clone()))
     }
 
     fn halted_log(&self) -> Option<Condition> {

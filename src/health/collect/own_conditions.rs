@@ -1,6 +1,7 @@
 //! Collects the conditions that only this node can detect, by querying its components.
 
 use std::io;
+use std::time::Instant;
 
 use crate::auth::login_history::Urgency;
 use crate::consensus::findings::Scan;
@@ -35,6 +36,13 @@ impl Sources {
         let (mut found, region) = (Vec::new(), self.peers.identity().region());
         let migration = self.metadata.check_migrated().err();
         found.extend(migration.map(|reason| (codes::MIGRATION_WAITING, reason)));
+        if self.have_writes_stalled() {
+            let message = format!(
+                "pushes are blocked: the leader in {region} reaches a quorum, but cannot commit \
+                 writes; check the MTU and the packet loss between the voters"
+            );
+            found.push((codes::WRITES_STALLED, message));
+        }
         if has_stale_logins {
             let message = format!(
                 "region {region} refuses private pulls, because it has had no contact with a \
@@ -91,6 +99,12 @@ impl Sources {
             )
         }));
         Ok(found)
+    }
+
+    fn have_writes_stalled(&self) -> bool {
+        let (raft, local) = (self.metadata.status(), self.peers.identity().node());
+        let mut latest = self.metadata.findings().latest();
+        latest.commit_progress.observe(&raft, local, Instant::now())
     }
 
     /// Describes the certificate files that this node has rejected, or that do not suit all clients.

@@ -72,6 +72,37 @@ fn three_regions_with_too_few_voters_are_a_warning() {
 }
 
 #[test]
+fn stalled_writes_of_the_leader_stop_pushes_in_every_region() {
+    let leader = three_regions(&[1, 2, 3]).raft.leader.unwrap();
+    for reporter in (1..=3).map(NodeId) {
+        let mut inputs = three_regions(&[1, 2, 3]);
+        let stall = codes::WRITES_STALLED.of_region("r", [reporter], "stalled");
+        inputs.reported.insert(reporter, vec![stall]);
+        let conditions = inputs.verdict().conditions;
+        let expected = if reporter == leader { No } else { Yes };
+        for node in (1..=3).map(NodeId) {
+            let service = inputs.service(&conditions, node);
+            assert_eq!((service.pulls, service.pushes), (Yes, expected));
+        }
+    }
+}
+
+#[test]
+fn unmet_ack_advises_ending_a_drain() {
+    let mut inputs = three_regions(&[1, 2, 3]);
+    inputs.policies[0].ack = 3;
+    inputs.policies[0].required = 3;
+    inputs.nodes[2].draining = true;
+    let conditions = inputs.verdict().conditions;
+    let unmet = conditions.iter().find(|it| codes::ACK_UNMET.matches(it));
+    let message = &unmet.unwrap().message;
+    assert!(
+        message.contains("`roadstead region resume r3`"),
+        "{message}"
+    );
+}
+
+#[test]
 fn failing_new_connections_end_the_tolerance_and_degrade_what_depends_on_them() {
     for (peers, holders, expected) in [
         (&[3][..], &[1, 3][..], (Yes, Yes)),

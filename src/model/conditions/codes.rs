@@ -66,6 +66,12 @@ codes! {
          the quorum, see `roadstead recover --help`.",
         "operate/troubleshooting.md#pushes-fail-with-503",
     );
+    WRITES_STALLED = Code::failure("writes_stalled").with_cause("quorum", Yes, No).described(
+        "A majority of the voters answers the leader's heartbeats, but the leader has committed no \
+         write for 10 seconds. The usual cause is a path that drops large packets.",
+        "Check the MTU and the packet loss between the voters, or bring back a voter that is down.",
+        "operate/troubleshooting.md#large-packets-are-lost",
+    );
     ARBITER_CANNOT_DECIDE = Code::failure("arbiter_cannot_decide").described(
         "One of two voters is unreachable, and the other may not take over. It may lack the latest \
          writes, has restarted, or cannot use the arbiter.",
