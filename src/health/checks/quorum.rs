@@ -195,7 +195,7 @@ impl StatusInputs {
                     self.name_of(leader)
                 );
                 let condition = about_node(codes::NO_QUORUM, node, message);
-                let remedy = "check the firewall in front of the leader";
+                let remedy = "check the firewall in front of the leader, and the MTU of the path";
                 let condition = self.advise(condition, (node.id, leader), remedy);
                 all.push(condition.failing_if(node.role.votes()));
             } else if is_local && is_stale && (stops_pushes || node.id != leader) {
