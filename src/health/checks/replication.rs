@@ -80,7 +80,9 @@ impl StatusInputs {
         // After every push, the regions beyond its `ack` get their replicas in the background.
         let is_routine = is_stalled == Some(false)
             && unable.is_empty()
-            && regions.iter().all(|it| it.state == State::Up)
+            && regions
+                .iter()
+                .all(|it| matches!(it.state, State::Up | State::Draining))
             && leader
                 .is_some_and(|id| self.reports.get(&id).is_some_and(|it| it.is_repair_routine));
         if self.under_replicated == 0 || is_routine {

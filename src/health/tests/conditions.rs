@@ -171,6 +171,9 @@ fn replication_is_reported_unless_it_is_routine_and_names_a_region_that_holds_it
         .or_default()
         .is_repair_routine = true;
     assert_eq!(codes_of(&inputs), [""; 0]);
+    inputs.nodes[1].draining = true;
+    assert!(!codes_of(&inputs).contains(&"under_replicated".to_owned()));
+    inputs.nodes[1].draining = false;
     let full = inputs.statuses.get_mut(&NodeId(3)).unwrap();
     (full.disk_total, full.disk_free) = (1 << 40, 0);
     assert_line(
