@@ -91,7 +91,7 @@ async fn admit(
     }
     let actor = format!("join secret at {}", candidate.address);
     let (token, create) = new_join_token(metadata, (region, role), TOKEN_LIFETIME_MS, &actor)?
-        .ok_or("the cluster has no CA of its own")?;
+        .ok_or("the cluster has not created its CA yet, or uses an external one")?;
     commit(metadata, create).await?;
     // The join may have been canceled before the token existed.
     if let Err(reason) = decide(&token.id).await {

@@ -190,7 +190,7 @@ fn render_repair(repair: &Repair) -> String {
         n => format!("{n} replicas"),
     };
     let eta = repair.eta_seconds.map_or(String::new(), |seconds| {
-        format!(", about {:?} left", Duration::from_secs(seconds))
+        format!(", about {:?} left", Duration::from_secs(seconds.max(1)))
     });
     let rate = match repair.bytes_per_second {
         0 => ", none completed in the last ten seconds".to_owned(),
