@@ -3,13 +3,18 @@
 //! Output includes text from clients and remote servers, so every function here escapes control
 //! characters. Commands must not write to stdout or stderr directly.
 
+use std::borrow::Cow;
+use std::iter::repeat_n;
 use std::process::ExitCode;
 
-use comfy_table::{Table, presets};
 use serde::Serialize;
+use unicode_width::UnicodeWidthStr;
 
 use crate::client::{Failure, eprint, print};
 use crate::util::terminal::{escape_json, escape_line};
+
+/// The number of spaces between two columns.
+const COLUMN_GAP: usize = 2;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, clap::ValueEnum)]
 pub enum Format {
@@ -57,16 +62,40 @@ pub fn json(value: &impl Serialize) -> Result<(), Failure> {
 
 /// Formats a table with aligned columns and no borders.
 pub fn table(header: &[&str], rows: Vec<Vec<String>>) -> String {
-    let mut table = Table::new();
-    table.load_style(presets::NOTHING);
-    table.set_header(header.iter().map(|cell| escape_line(cell)));
-    for row in rows {
-        table.add_row(row.iter().map(|cell| escape_line(cell)));
+    let mut lines = vec![Vec::from_iter(header.iter().map(|cell| measure(cell)))];
+    for row in &rows {
+        lines.push(row.iter().map(|cell| measure(cell)).collect());
     }
-    for column in table.column_iter_mut() {
-        column.set_padding((0, 2));
+    let column_count = lines.iter().map(Vec::len).max().unwrap_or_default();
+    let mut column_widths = vec![1_usize; column_count];
+    for line in &lines {
+        for (column_width, (_, width)) in column_widths.iter_mut().zip(line) {
+            *column_width = (*column_width).max(*width);
+        }
     }
-    table.trim_fmt() + "\n"
+    let mut text = String::new();
+    for line in &lines {
+        let start = text.len();
+        for (column_width, (cell, width)) in column_widths.iter().zip(line) {
+            text.push_str(cell);
+            text.extend(repeat_n(' ', column_width - width + COLUMN_GAP));
+        }
+        let end = start + text[start..].trim_end().len();
+        text.truncate(end);
+        text.push('\n');
+    }
+    text
+}
+
+/// Returns an escaped cell and its width in a terminal.
+fn measure(cell: &str) -> (Cow<'_, str>, usize) {
+    let cell = escape_line(cell);
+    let width = if cell.is_ascii() {
+        cell.len()
+    } else {
+        UnicodeWidthStr::width(&*cell)
+    };
+    (cell, width)
 }
 
 #[cfg(test)]
@@ -80,6 +109,14 @@ mod tests {
             vec![vec!["long one".to_owned(), "x".to_owned()]],
         );
         assert_eq!(text, "a         b\nlong one  x\n");
+    }
+
+    #[test]
+    fn aligns_wide_characters_and_rows_of_different_lengths() {
+        let rows = [&["日本", "é", "x"][..], &["c"][..], &["", "", "y"][..]];
+        let rows = rows.map(|row| Vec::from_iter(row.iter().copied().map(str::to_owned)));
+        let text = table(&["a", "b"], rows.into());
+        assert_eq!(text, "a     b\n日本  é  x\nc\n         y\n");
     }
 
     #[test]
