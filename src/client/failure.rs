@@ -109,7 +109,7 @@ impl Failure {
         Failure { next_step, ..self }
     }
 
-    pub(super) fn with_api_code(self, code: String) -> Failure {
+    pub(crate) fn with_api_code(self, code: String) -> Failure {
         let api_code = Some(code);
         Failure { api_code, ..self }
     }

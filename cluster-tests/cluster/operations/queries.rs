@@ -296,6 +296,58 @@ async fn where_distinguishes_partial_from_complete_index() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn tag_lists_have_large_and_brief_pages_on_request() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(0);
+    let image = push(&client, "many/app", "first").await;
+    for batch in 0..11 {
+        let tags = Vec::from_iter((0..100).map(|number| format!("tag=t{batch}-{number}")));
+        let reference = format!("{}?{}", image.digest, tags.join("&"));
+        let put = client.request(Method::PUT, &format!("/v2/many/app/manifests/{reference}"));
+        let put = put.header("content-type", crate::harness::client::IMAGE_MEDIA_TYPE);
+        assert_eq!(
+            put.body(image.manifest.clone())
+                .send()
+                .await
+                .unwrap()
+                .status(),
+            201
+        );
+    }
+    for (path, field) in [("images", "images"), ("repositories/many/app", "tags")] {
+        let mut pages = Vec::new();
+        for query in ["", "?limit=5000", "?limit=5000&brief=true"] {
+            let page = client
+                .json(&format!("/api/v1/{path}{query}"))
+                .await
+                .unwrap();
+            pages.push(page[field].as_array().unwrap().clone());
+        }
+        assert_eq!(
+            Vec::from_iter(pages.iter().map(Vec::len)),
+            [100, 1000, 1000]
+        );
+        for (full, brief) in pages[1].iter().zip(&pages[2]) {
+            assert_eq!(full["platforms"], json!(["linux/amd64"]));
+            assert_eq!(full["complete_in"], json!(["r1"]));
+            let mut expected = full.clone();
+            expected["platforms"] = json!([]);
+            assert_eq!(*brief, expected);
+        }
+    }
+    let path = "/api/v1/repositories/many/app?limit=1000&badges=true";
+    let with_badges = client.json(path).await.unwrap();
+    assert_eq!(with_badges["tags"].as_array().unwrap().len(), 100);
+    for args in [&["image", "list"][..], &["image", "list", "many/app"][..]] {
+        let table = String::from_utf8(roadstead(&cluster, 0, args).stdout).unwrap();
+        let rows = table.lines().filter(|line| line.ends_with("  r1"));
+        assert_eq!(rows.count(), 1101, "{table}");
+        let listed = run_json(&cluster, 0, args);
+        assert_eq!(listed["images"][1100]["platforms"], json!(["linux/amd64"]));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn pin_replicates_image_to_new_region() {
     let mut cluster = start_with_one_replica(3).await;
     let layer = |n| crate::harness::client::random_bytes(n, 3 << 20);

@@ -152,9 +152,11 @@ pub struct TagQuery {
     pub sort: Option<TagOrder>,
     /// `true` to include each tag's badges
     pub badges: Option<bool>,
+    /// `true` to omit each tag's platforms and last pull, which is much faster
+    pub brief: Option<bool>,
     /// The `last` value of the previous page
     pub last: Option<String>,
-    /// Maximum number of tags per page (up to 100)
+    /// Maximum number of tags per page (default 100; up to 1000, or 100 with `badges`)
     pub limit: Option<usize>,
 }
 
@@ -165,7 +167,9 @@ pub struct ImagesQuery {
     pub last: Option<String>,
     // Accepted and ignored, as in earlier releases.
     pub search: Option<String>,
-    /// Maximum number of tags per page (up to 100)
+    /// `true` to omit each tag's platforms and last pull, which is much faster
+    pub brief: Option<bool>,
+    /// Maximum number of tags per page (default 100; up to 1000)
     pub limit: Option<usize>,
 }
 

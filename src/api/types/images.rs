@@ -145,7 +145,7 @@ pub struct ImageRow {
     /// Total size of the distinct manifests and blobs; null if the image has too many parts to count.
     pub bytes: Option<u64>,
     /// For an index, the platforms it lists.
-    /// For an image, the platform in its configuration, if this region stores that blob.
+    /// For an image, the platform in its configuration, if this region stores that blob. Empty with `?brief=true`.
     pub platforms: Vec<String>,
     /// Time the tag was set to this digest, in milliseconds since the Unix epoch.
     pub pushed_at_ms: u64,
@@ -153,7 +153,8 @@ pub struct ImageRow {
     /// Names of the regions that store every blob of the image.
     pub complete_in: Vec<String>,
     /// Time of the image's last recorded pull by any tag or digest, in milliseconds since the Unix epoch, accurate to
-    /// one day. Null if no pull is recorded, which does not prove that the image was never pulled.
+    /// one day. Null if no pull is recorded, which does not prove that the image was never pulled, and with
+    /// `?brief=true`.
     #[serde(default)]
     pub pulled_at_ms: Option<u64>,
     /// Present only if requested with `?badges=true`.

@@ -10,7 +10,7 @@ use futures_util::future::join_all;
 
 use crate::api::endpoints::{GetContents, ListUntagged, UntaggedQuery};
 use crate::cli::images::delete::delete_reference;
-use crate::cli::images::tags::repository_tags;
+use crate::cli::images::tags::{Detail, repository_tags};
 use crate::cli::test_policy::REPOSITORY;
 use crate::client::{Client, Failure};
 use crate::client::{round_trip, test_image};
@@ -35,7 +35,7 @@ pub async fn clean_up(client: &Client) {
 
 /// Lists the manifests that have a drill's tag or no tag.
 async fn candidates(client: &Client, repository: &RepositoryName) -> Result<Vec<String>, Failure> {
-    let tags = repository_tags(client, repository, "")
+    let tags = repository_tags(client, repository, "", Detail::Brief)
         .await?
         .tags
         .into_iter();

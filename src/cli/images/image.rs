@@ -12,7 +12,7 @@ use crate::cli::images::replicas::{
     POLL_INTERVAL, ReplicationWait, pin, render_pinned, render_status,
 };
 use crate::cli::images::tags::{
-    REQUEST_TIMEOUT, all_tags, format_size, repository_tags, short_digest,
+    Detail, REQUEST_TIMEOUT, all_tags, format_size, repository_tags, short_digest,
 };
 use crate::cli::images::{blocks, copy, delete, find, pulls, scan_results};
 use crate::cli::output;
@@ -139,10 +139,14 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             sort,
         } => {
             let search = search.unwrap_or_default();
+            let detail = match format {
+                Format::Table => Detail::Brief,
+                Format::Json => Detail::Full,
+            };
             let mut response = match repository {
-                None => all_tags(&client).await?,
+                None => all_tags(&client, detail).await?,
                 Some(repository) => {
-                    let response = repository_tags(&client, &repository, &search).await?;
+                    let response = repository_tags(&client, &repository, &search, detail).await?;
                     Images {
                         images: response.tags,
                         last: None,

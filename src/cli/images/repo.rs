@@ -7,7 +7,9 @@ use crate::api::endpoints::{ListRepositories, ListUntagged, RepositoriesQuery, U
 use crate::api::types::{Repositories, RepositoryShown, UntaggedManifests};
 use crate::cli::images::delete;
 use crate::cli::images::delete::DeleteArgs;
-use crate::cli::images::tags::{REQUEST_TIMEOUT, format_size, repository_tags, short_digest};
+use crate::cli::images::tags::{
+    Detail, REQUEST_TIMEOUT, format_size, repository_tags, short_digest,
+};
 use crate::cli::output;
 use crate::cli::output::Format;
 use crate::client::{Client, Failure};
@@ -68,7 +70,7 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
             format.show(&list, render_list)
         }
         Command::Show { repository } => {
-            let response = repository_tags(&client, &repository, "").await?;
+            let response = repository_tags(&client, &repository, "", Detail::Full).await?;
             format.show(&response, render)
         }
         Command::Delete { repository, how } => {

@@ -25,7 +25,7 @@ pub(crate) use deletion::recycle_bin::Binned;
 pub(crate) use deletion::restore::{RestorePlan, RestoreScope};
 pub(crate) use deletion::untagged::Untagged;
 pub(crate) use images::completeness::Incomplete;
-pub(crate) use images::contents::Copies;
+pub(crate) use images::contents::{Copies, Image};
 pub(crate) use images::manifests::StoredManifest;
 pub(crate) use images::referrers::Referrer;
 #[cfg(test)]

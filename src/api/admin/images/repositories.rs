@@ -9,7 +9,9 @@ use crate::api::admin::call::{
     find_confirmed, invalid_image, page_size, parse_query, route,
 };
 use crate::api::admin::images::badges::badges_of;
-use crate::api::admin::images::tag_page::{TagPage, with_platforms};
+use crate::api::admin::images::tag_page::{
+    DEFAULT_TAGS_PER_PAGE, MAX_TAGS_PER_PAGE, TagPage, with_platforms,
+};
 use crate::api::admin::images::tag_selection::{MAX_TAGS_READ, TagFilter};
 use crate::api::endpoints::{GetRepository, ListRepositories, RepositoriesQuery, TagQuery};
 use crate::api::types::{Repositories, RepositoryRow, RepositoryShown, RepositorySummary};
@@ -26,7 +28,8 @@ pub fn routes() -> Vec<Route> {
 }
 
 const MAX_PAGE_SIZE: usize = 1000;
-const MAX_TAGS_PER_PAGE: usize = 100;
+/// The pull checks of a page share one deadline.
+const MAX_TAGS_WITH_BADGES: usize = 100;
 /// The maximum number of names that one request searches. The next page continues from there.
 const MAX_NAMES_SEARCHED: usize = 100_000;
 
@@ -131,7 +134,7 @@ async fn show(
     query: QueryParams<TagQuery>,
 ) -> ApiResult<RepositoryShown> {
     let Path(text) = path.map_err(|error| invalid_image(error.body_text()))?;
-    let hint = "the parameters are `search`, `sort`, `badges`, `last` and `limit`";
+    let hint = "the parameters are `search`, `sort`, `badges`, `brief`, `last` and `limit`";
     let query = parse_query(query, hint)?;
     let search = query.search.unwrap_or_default();
     let order = query.sort.unwrap_or_default();
@@ -147,24 +150,33 @@ async fn show(
         .rights(&caller.principal, &name, caller.now_ms())?;
     let lookup = |view: &View| view.repository(&name);
     let (record, staleness_ms) = find_confirmed(&api, &subject, lookup).await?;
-    let limit = page_size(query.limit, MAX_TAGS_PER_PAGE);
+    let has_badges = query.badges == Some(true);
+    let is_brief = query.brief == Some(true);
+    let max_tags = if has_badges {
+        MAX_TAGS_WITH_BADGES
+    } else {
+        MAX_TAGS_PER_PAGE
+    };
+    let limit = page_size(query.limit.or(Some(DEFAULT_TAGS_PER_PAGE)), max_tags);
     let repository = name.clone();
     let walked = api.walk(move |view| {
         let read = |after: Option<&str>, count: usize| view.tag_records(&repository, after, count);
         let Some(selection) = filter.select(limit, MAX_TAGS_READ, read)? else {
             return Ok(None);
         };
-        let mut rows = TagPage::new(view);
+        let mut rows = TagPage::new(view, is_brief);
         rows.add_records(&repository, selection.records)?;
-        let last = match rows.found.last() {
-            Some((row, _)) if rows.is_full() => Some(filter.cursor(&row.tag, row.pushed_at_ms)),
+        let is_full = rows.is_full();
+        let found = rows.finish()?;
+        let last = match found.last() {
+            Some((row, _)) if is_full => Some(filter.cursor(&row.tag, row.pushed_at_ms)),
             _ => selection.next,
         };
-        Ok(Some((rows.found, last)))
+        Ok(Some((found, last)))
     });
     let (found, last) = walked.await?.ok_or_else(|| too_many_to_sort(&name))?;
     let mut tags = with_platforms(&api, found).await;
-    if query.badges == Some(true) {
+    if has_badges {
         let mut subjects = Vec::new();
         for row in &tags {
             let digest: Digest = row.digest.parse().map_err(invalid_image)?;

@@ -10,7 +10,9 @@ use crate::api::admin::call::{
     invalid_image, page_size, parse_query, resolve_image_path, route, too_large,
 };
 use crate::api::admin::images::outlook;
-use crate::api::admin::images::tag_page::{TagPage, with_platforms};
+use crate::api::admin::images::tag_page::{
+    DEFAULT_TAGS_PER_PAGE, MAX_TAGS_PER_PAGE, TagPage, with_platforms,
+};
 use crate::api::endpoints::{ImagesQuery, ListImages, LocateImage};
 use crate::api::types::{Extent, Images, Where, WhereRegion, WithUsers};
 use crate::model::access::Rights;
@@ -26,7 +28,7 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
-const MAX_PAGE_SIZE: usize = 100;
+const REPOSITORY_BATCH_SIZE: usize = 100;
 
 async fn locate(State(api): State<Api>, path: PathParam) -> ApiResult<WithUsers<Where>> {
     let (name, digest, staleness_ms) = resolve_image_path(&api, path).await?;
@@ -113,7 +115,11 @@ async fn list(
     query: QueryParams<ImagesQuery>,
 ) -> ApiResult<Images> {
     let page = parse_query(query, IMAGE_HINT)?;
-    let limit = page_size(page.limit, MAX_PAGE_SIZE);
+    let limit = page_size(
+        page.limit.or(Some(DEFAULT_TAGS_PER_PAGE)),
+        MAX_TAGS_PER_PAGE,
+    );
+    let is_brief = page.brief == Some(true);
     let (mut repository, mut tag) = match &page.last {
         None => (None, None),
         Some(last) => {
@@ -128,7 +134,7 @@ async fn list(
     let (principal, now_ms) = (caller.principal.clone(), caller.now_ms());
     let mut remaining = limit;
     let walked = api.walk(move |view| {
-        let mut rows = TagPage::new(view);
+        let mut rows = TagPage::new(view, is_brief);
         // Finish the repository in which the previous page ended, if the caller may still see it.
         if let Some(name) = &repository
             && view.rights(&principal, name, now_ms)?.has(Rights::PULL)
@@ -137,7 +143,8 @@ async fn list(
         }
         while remaining > 0 && !rows.is_full() {
             let after = repository.as_ref().map(RepositoryName::as_str);
-            let names = view.repositories_seen_by(&principal, after, MAX_PAGE_SIZE, now_ms)?;
+            let names =
+                view.repositories_seen_by(&principal, after, REPOSITORY_BATCH_SIZE, now_ms)?;
             let Some(last) = names.last().cloned() else {
                 break;
             };
@@ -148,7 +155,7 @@ async fn list(
             }
             repository = last.parse().ok();
         }
-        Ok((remaining == 0 || rows.is_full(), rows.found))
+        Ok((remaining == 0 || rows.is_full(), rows.finish()?))
     });
     let (has_more, found) = walked.await?;
     let images = with_platforms(&api, found).await;

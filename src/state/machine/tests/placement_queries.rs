@@ -148,6 +148,41 @@ fn attestation_does_not_complete_index() {
 }
 
 #[test]
+fn image_has_an_absent_blob_once_another_manifest_links_it() {
+    let mut replica = Replica::new();
+    let sizes = |replica: &Replica| {
+        let image = replica.view().image(&name("a"), &digest(100), &mut 100);
+        BTreeSet::from_iter(image.unwrap().unwrap().blobs.into_values())
+    };
+    cache_manifest(&mut replica, push("a", 100, &[], &[1, 2]), &[2]);
+    replica.propose(1, put(push("b", 101, &[], &[2])));
+    assert_eq!(sizes(&replica), BTreeSet::from([1]));
+    replica.propose(1, put(push("a", 101, &[], &[2])));
+    assert_eq!(sizes(&replica), BTreeSet::from([1, 2]));
+}
+
+#[test]
+fn each_image_of_a_batch_has_its_own_regions() {
+    let mut replica = Replica::new();
+    let blobs: [&[u8]; 4] = [&[1, 2], &[2, 3], &[2], &[]];
+    for (manifest, blobs) in (100..104).zip(blobs) {
+        replica.propose(1, put(push("a", manifest, &[], blobs)));
+    }
+    report_lost(&mut replica, 2, &[1]);
+    report_cached(&mut replica, 3, &[2]);
+    let view = replica.view();
+    let images = [100, 101, 102, 103].map(|manifest| {
+        let image = view.image(&name("a"), &digest(manifest), &mut 100);
+        image.unwrap().unwrap()
+    });
+    let mut found = Vec::new();
+    for regions in view.regions_storing(&images.each_ref()).unwrap() {
+        found.push(Vec::from_iter(regions.iter().map(ToString::to_string)).join(","));
+    }
+    assert_eq!(found, ["r1", "r1,r2", "r1,r2,r3", "r1,r2,r3"]);
+}
+
+#[test]
 fn cached_copies_are_not_counted_as_replicas() {
     let mut replica = Replica::new();
     replica.propose(1, put(push("a", 100, &["v1"], &[1, 2])));

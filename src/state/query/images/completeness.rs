@@ -62,9 +62,7 @@ impl View {
         if !self.absent_parts(repository, image)?.is_empty() {
             return Ok(Vec::new());
         }
-        let mut copies = self.copies_of(image)?;
-        copies.retain(|_, copies| copies.held == image.blobs.len() as u64);
-        Ok(copies.into_keys().collect())
+        Ok(self.regions_storing(&[image])?.pop().unwrap_or_default())
     }
 
     /// Returns the parts that `image` lacks, except blobs that a push omitted under `sparse=allow`.

@@ -9,6 +9,8 @@ use std::io;
 
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::topology::{NodeId, RegionName};
+use crate::state::keys;
+use crate::state::machine::members::node_info::NodeInfo;
 use crate::state::query::view::View;
 
 /// The distinct manifests and blobs of an image that its repository has, with their sizes.
@@ -44,8 +46,9 @@ impl View {
         budget: &mut usize,
     ) -> io::Result<Option<Image>> {
         let mut image = Image::default();
-        let mut pending = vec![digest.clone()];
-        while let Some(digest) = pending.pop() {
+        // Each part, with its size if its manifest links it as a blob.
+        let mut pending = vec![(digest.clone(), None)];
+        while let Some((digest, linked_size)) = pending.pop() {
             if image.manifests.contains_key(&digest) || image.blobs.contains_key(&digest) {
                 continue;
             }
@@ -53,20 +56,32 @@ impl View {
                 return Ok(None);
             }
             *budget -= 1;
-            if !self.has_manifest(repository, &digest)? {
-                // An index may list a blob among its manifests.
-                if let Some(size) = self.blob_size(&digest)?
+            let Some(held) = self.held_manifest(repository, &digest)? else {
+                if let Some(size) = linked_size {
+                    image.blobs.insert(digest, size);
+                } else if let Some(size) = self.blob_size(&digest)?
                     && self.is_blob_linked(repository, &digest)?
                 {
+                    // Another manifest links it, or an index lists a blob among its manifests.
                     image.blobs.insert(digest, size);
                 }
                 continue;
-            }
+            };
             let record = self.manifest_record(&digest)?.unwrap_or_default();
             image.manifests.insert(digest, record.size);
-            let blobs = record.blobs.iter().map(|blob| &blob.digest);
-            let parts = blobs.chain(&record.children).map(|text| text.parse());
-            pending.extend(parts.filter_map(Result::ok));
+            // A manifest links every blob that is not absent (I2), so those need no further read.
+            let absent = BTreeSet::from_iter(&held.absent);
+            for blob in &record.blobs {
+                let linked_size = (!absent.contains(&blob.digest)).then_some(blob.size);
+                if let Ok(part) = blob.digest.parse::<Digest>() {
+                    pending.push((part, linked_size));
+                }
+            }
+            for child in &record.children {
+                if let Ok(part) = child.parse::<Digest>() {
+                    pending.push((part, None));
+                }
+            }
         }
         Ok(Some(image))
     }
@@ -99,6 +114,33 @@ impl View {
             }
         }
         Ok(copies)
+    }
+
+    /// Returns for each image the regions that store all of its blobs, ordered by name.
+    pub(crate) fn regions_storing(&self, images: &[&Image]) -> io::Result<Vec<Vec<RegionName>>> {
+        let mut stores: BTreeMap<RegionName, Vec<NodeId>> = BTreeMap::new();
+        for node in self.nodes()?.into_iter().filter(NodeInfo::keeps_blobs) {
+            stores.entry(node.region).or_default().push(node.store);
+        }
+        // Reading in key order loads each block of the state once, and a shared layer is read once.
+        let blobs: BTreeSet<&Digest> = images.iter().flat_map(|image| image.blobs.keys()).collect();
+        let mut found = vec![Vec::new(); images.len()];
+        for (region, stores) in stores {
+            let mut lacking = blobs.clone();
+            for store in stores {
+                for &blob in &blobs {
+                    if self.has(keys::held(store, blob))? {
+                        lacking.remove(blob);
+                    }
+                }
+            }
+            for (image, regions) in images.iter().zip(&mut found) {
+                if !image.blobs.keys().any(|blob| lacking.contains(blob)) {
+                    regions.push(region.clone());
+                }
+            }
+        }
+        Ok(found)
     }
 
     /// Returns the blobs of an image that have no replica in the region, with their sizes.

@@ -184,15 +184,19 @@ impl View {
         };
         let media_type = match leading_media_type(&bytes) {
             Some(media_type) => Some(media_type.to_owned()),
-            None => self
-                .get_part::<_, MediaType>(keys::manifest(digest))?
-                .map(|record| record.media_type),
+            None => self.media_type(digest)?,
         };
         Ok(media_type.map(|media_type| StoredManifest {
             digest: digest.clone(),
             media_type,
             bytes,
         }))
+    }
+
+    /// Returns the media type of a manifest of any repository, without reading its content.
+    pub(crate) fn media_type(&self, digest: &Digest) -> io::Result<Option<String>> {
+        let record = self.get_part::<_, MediaType>(keys::manifest(digest))?;
+        Ok(record.map(|record| record.media_type))
     }
 
     pub fn manifest_by_tag(
