@@ -34,6 +34,7 @@ use crate::consensus::membership::migration::Migration;
 use crate::consensus::membership::{bootstrap, identity};
 use crate::consensus::node::{LogState, Raft, RaftNode};
 use crate::consensus::raft::append_limit::MAX_APPEND_ENTRIES;
+use crate::consensus::raft::append_order::AppendOrder;
 use crate::consensus::raft::arbiter_link::ArbiterLink;
 use crate::consensus::raft::compaction::Compactor;
 use crate::consensus::raft::network::Network;
@@ -326,6 +327,7 @@ impl Metadata {
             raft_server: RaftServer {
                 node: node.clone(),
                 leader: leader.clone(),
+                append_order: AppendOrder::default(),
             },
             snapshot_server: Arc::new(SnapshotServer::new(node.clone())),
             snapshot_sender,

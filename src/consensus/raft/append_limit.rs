@@ -1,6 +1,6 @@
 //! Decides how many entries an append to one follower may carry.
 //!
-//! Only one append is in flight, so a follower that is far behind catches up faster with longer
+//! No append overlaps a long one, so a follower that is far behind catches up faster with longer
 //! ones: each append costs a round trip in which the link is idle. A long append is wasted if the
 //! follower rejects it, and can time out on a slow link (A13). The limit therefore rises only for an
 //! append that continues an accepted one, and only as far as that one's speed allows.
@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use crate::consensus::raft::types::LogId;
 
-/// The limit for a search probe, for a retry and on a slow link.
-const BASE_ENTRIES: usize = 300;
+/// The limit for a search probe, a retry, an overlapping append, and on a slow link.
+pub(super) const BASE_ENTRIES: usize = 300;
 /// The highest limit. The log reader also limits the bytes of an append.
 pub(in crate::consensus) const MAX_APPEND_ENTRIES: usize = 2000;
 /// An append with more than [`BASE_ENTRIES`] should take at most this long.

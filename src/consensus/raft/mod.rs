@@ -2,6 +2,7 @@
 //! timing.
 
 pub(super) mod append_limit;
+pub(super) mod append_order;
 pub(super) mod arbiter_link;
 pub(super) mod committed;
 pub(super) mod compaction;
@@ -14,6 +15,10 @@ pub(super) mod log;
 pub(super) mod log_matching;
 pub(crate) mod log_store;
 pub(crate) mod network;
+pub(super) mod pacing;
+mod pipeline;
+#[cfg(test)]
+mod pipeline_tests;
 pub(super) mod server;
 pub(super) mod timing;
 pub(crate) mod types;

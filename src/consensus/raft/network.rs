@@ -2,7 +2,7 @@
 //!
 //! openraft uses the heartbeat interval as the deadline of an append. A 2 MiB batch on a slow link
 //! would never meet it, which would stall the log. Appends therefore get their own deadline, which
-//! grows with their size (A13).
+//! grows with their size (A13). On a long link, several are in flight (`pipeline.rs`).
 //!
 //! An unanswered append is retried only after the follower has responded to something else. Each
 //! append resets the follower's election timer, so a leader that can send but not receive would
@@ -10,12 +10,15 @@
 //! (`quorum_loss_probe_interval`), and this rule pauses its appends with them.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
+use futures_util::{Stream, StreamExt, TryStreamExt};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::v2::RaftNetworkV2;
-use openraft::network::{Backoff, RPCOption};
+use openraft::network::{Backoff, RPCOption, stream_append_sequential};
 use openraft::raft::{
     AppendEntriesRequest, SnapshotResponse, StreamAppendError, TransferLeaderRequest, VoteRequest,
     VoteResponse,
@@ -25,12 +28,13 @@ use prost::Message;
 use tokio::time::Instant;
 
 use crate::consensus::arbiter::member::{ARBITER, object_of};
-use crate::consensus::raft::append_limit::AppendLimit;
+use crate::consensus::raft::append_limit::{AppendLimit, BASE_ENTRIES};
 use crate::consensus::raft::arbiter_link::ArbiterLink;
 use crate::consensus::raft::early_commit::Offers;
 use crate::consensus::raft::follower::{DEFAULT_VOTE_WAIT, FollowerState};
 use crate::consensus::raft::log_matching;
 use crate::consensus::raft::log_store::LogStore;
+use crate::consensus::raft::pipeline::{Append, Pipeline, Response};
 use crate::consensus::raft::types::{
     AppendOutcome, LogId, SnapshotOf, TypeConfig, Vote, applied_to_pb, entry_to_pb, log_id_from_pb,
     log_id_to_pb, vote_from_pb, vote_to_pb,
@@ -43,8 +47,10 @@ use crate::model::proto::state::v1 as state;
 use crate::model::topology::{Node, NodeId};
 use crate::net::peers::{Channel, PeerError, Peers};
 use crate::state::query::View;
+use crate::util::locks::Locked;
 
 type AppendResponse = openraft::raft::AppendResult<TypeConfig>;
+type AppendResponses<'a> = BoxStream<'a, Result<AppendResponse, RPCError<TypeConfig>>>;
 type TransferResponse = openraft::raft::TransferLeaderResponse<TypeConfig>;
 
 /// The timeout of an append, excluding the time needed to transmit it.
@@ -107,7 +113,7 @@ impl Network {
             target,
             channel,
             follower,
-            append_limit: AppendLimit::default(),
+            append_limit: Mutex::default(),
             arbiter: self.arbiter.clone(),
             arbiter_object,
         }
@@ -124,7 +130,7 @@ pub struct Link {
     target: NodeId,
     channel: Channel,
     follower: FollowerState,
-    append_limit: AppendLimit,
+    append_limit: Mutex<AppendLimit>,
     arbiter: ArbiterLink,
     /// Set if the target is the arbiter, and not a node.
     arbiter_object: Option<u64>,
@@ -201,6 +207,120 @@ impl Link {
         }
     }
 
+    /// Heartbeats share the channel of votes, so that they never queue behind large appends.
+    fn is_for_heartbeats(&self) -> bool {
+        self.channel == Channel::Votes
+    }
+
+    fn min_round_trip(&self) -> Duration {
+        self.peers.min_round_trip(self.target).unwrap_or_default()
+    }
+
+    /// Takes the steps that must precede an append to a node, and every later append.
+    async fn prepare_append(
+        &self,
+        mut request: AppendEntriesRequest<TypeConfig>,
+        heartbeat_timeout: Duration,
+    ) -> Append<'_> {
+        let requested = request.last_log_id();
+        // The response names the last entry that was sent, and openraft continues from there.
+        let max_entries = self.append_limit.locked().begin_append(request.prev_log_id);
+        request.entries.truncate(max_entries);
+        let last = request.entries.last().map(|entry| entry.log_id);
+        let is_heartbeat = self.is_for_heartbeats();
+        let is_new_leader = log_matching::is_new_leader(&request.vote, request.leader_commit);
+        if !is_heartbeat && is_new_leader {
+            // The election may have been won before this follower's vote arrived. Wait for it,
+            // because without its log position every search probe costs a round trip.
+            let round_trip = self.peers.round_trip(self.target);
+            self.follower
+                .wait_for_votes(round_trip.unwrap_or(DEFAULT_VOTE_WAIT))
+                .await;
+        }
+        if !is_heartbeat
+            && let Some(synced) = self.follower.synced()
+            && let Some(predicted) =
+                log_matching::predict_response(&request, &synced, |id| self.log.contains(id))
+        {
+            return Append::answered(requested, Ok(predicted));
+        }
+        if !is_heartbeat && !self.wait_until_responsive().await {
+            let message = "no response to an append request or to any later heartbeat or ping";
+            return Append::answered(requested, Err(network_error(message)));
+        }
+        let is_synced = match last {
+            Some(last) if Some(last) > request.leader_commit => {
+                self.offers.offer(last, self.min_round_trip()).await
+            }
+            _ => false,
+        };
+        let message = pb::AppendRequest {
+            vote: Some(vote_to_pb(&request.vote)),
+            previous: request.prev_log_id.as_ref().map(log_id_to_pb),
+            entries: request.entries.iter().map(entry_to_pb).collect(),
+            committed: request.leader_commit.as_ref().map(log_id_to_pb),
+            acknowledged: self.follower.acknowledged(),
+            is_synced,
+        };
+        if let Some(version) = raised_version(&message.entries)
+            && let Err(error) = self.check_supports(version).await
+        {
+            return Append::answered(requested, Err(rpc_error(error)));
+        }
+        let bytes = message.encoded_len();
+        let timeout = if is_heartbeat {
+            heartbeat_timeout
+        } else {
+            APPEND_TIMEOUT + Duration::from_secs((bytes / MIN_BYTES_PER_SECOND) as u64)
+        };
+        // A long append may be truncated, and its response sets the limit of the next one. A new
+        // leader predicts responses from the follower's log, which an append in flight would change.
+        let is_blocking = request.entries.len() >= BASE_ENTRIES || is_new_leader;
+        Append {
+            requested,
+            bytes,
+            is_blocking,
+            call: Box::pin(self.send_append(request, message, timeout)),
+        }
+    }
+
+    /// Sends `message`, which encodes `request`, and records what the response says about the node.
+    async fn send_append(
+        &self,
+        request: AppendEntriesRequest<TypeConfig>,
+        message: pb::AppendRequest,
+        timeout: Duration,
+    ) -> Response {
+        let follower = &self.follower;
+        let sent_at = Instant::now();
+        let response = self
+            .peers
+            .append(self.target, self.channel, message, timeout)
+            .await;
+        match &response {
+            Ok(_) => follower.set_unresponsive(false),
+            Err(PeerError::Unclear(..)) if !self.is_for_heartbeats() => {
+                follower.set_unresponsive(true);
+            }
+            Err(_) => {}
+        }
+        let response = response.map_err(rpc_error)?;
+        let synced = response.synced.as_ref().map(log_id_from_pb);
+        let outcome = append_outcome_from_pb(response, request.prev_log_id, request.last_log_id())?;
+        if !matches!(outcome, Err(StreamAppendError::HigherVote(_))) {
+            follower.record_synced(&request.vote, synced);
+        }
+        if let Ok(matching) = outcome {
+            follower.record_synced(&request.vote, matching);
+            follower.record_acknowledged(matching, request.leader_commit);
+            let replies = &self.arbiter.acknowledgments;
+            replies.record_reply(request.vote.leader_id, self.target, sent_at, matching);
+            let mut limit = self.append_limit.locked();
+            limit.record_accepted(matching, request.entries.len(), sent_at.elapsed());
+        }
+        Ok(outcome)
+    }
+
     /// Sends a vote or pre-vote request, and records the log position that a granted vote reports.
     async fn request_vote(
         &self,
@@ -248,7 +368,7 @@ impl RaftNetworkV2<TypeConfig> for Link {
 
     async fn append_entries(
         &mut self,
-        mut request: AppendEntriesRequest<TypeConfig>,
+        request: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<AppendResponse, RPCError<TypeConfig>> {
         if let Some(object) = self.arbiter_object {
@@ -259,82 +379,29 @@ impl RaftNetworkV2<TypeConfig> for Link {
             acknowledged.map_err(RPCError::Unreachable)?;
             return Ok(Ok(last));
         }
-        // The response names the last entry that was sent, and openraft continues from there.
-        let max_entries = self.append_limit.begin_append(request.prev_log_id);
-        request.entries.truncate(max_entries);
-        let last = request.entries.last().map(|entry| entry.log_id);
-        // Heartbeats share the channel of votes, so that they never queue behind large appends.
-        let is_heartbeat = self.channel == Channel::Votes;
-        if !is_heartbeat && log_matching::is_new_leader(&request.vote, request.leader_commit) {
-            // The election may have been won before this follower's vote arrived. Wait for it,
-            // because without its log position every search probe costs a round trip.
-            let round_trip = self.peers.round_trip(self.target);
-            self.follower
-                .wait_for_votes(round_trip.unwrap_or(DEFAULT_VOTE_WAIT))
-                .await;
+        let append = self.prepare_append(request, option.hard_ttl()).await;
+        Ok(append.call.await?.map_err(Into::into))
+    }
+
+    /// Lets the appends to a node overlap. Heartbeats and appends to the arbiter do not.
+    fn stream_append<'s, S>(
+        &'s mut self,
+        input: S,
+        option: RPCOption,
+    ) -> BoxFuture<'s, Result<AppendResponses<'s>, RPCError<TypeConfig>>>
+    where
+        S: Stream<Item = AppendEntriesRequest<TypeConfig>> + OptionalSend + Unpin + 'static,
+    {
+        if self.arbiter_object.is_some() || self.is_for_heartbeats() {
+            return stream_append_sequential::<TypeConfig, Link, S>(self, input, option);
         }
-        if !is_heartbeat
-            && let Some(synced) = self.follower.synced()
-            && let Some(predicted) =
-                log_matching::predict_response(&request, &synced, |id| self.log.contains(id))
-        {
-            return Ok(predicted.map_err(Into::into));
-        }
-        if !is_heartbeat && !self.wait_until_responsive().await {
-            return Err(network_error(
-                "no response to an append request or to any later heartbeat or ping",
-            ));
-        }
-        let is_synced = match last {
-            Some(last) if Some(last) > request.leader_commit => {
-                let round_trip = self.peers.min_round_trip(self.target).unwrap_or_default();
-                self.offers.offer(last, round_trip).await
-            }
-            _ => false,
-        };
-        let message = pb::AppendRequest {
-            vote: Some(vote_to_pb(&request.vote)),
-            previous: request.prev_log_id.as_ref().map(log_id_to_pb),
-            entries: request.entries.iter().map(entry_to_pb).collect(),
-            committed: request.leader_commit.as_ref().map(log_id_to_pb),
-            acknowledged: self.follower.acknowledged(),
-            is_synced,
-        };
-        if let Some(version) = raised_version(&message.entries) {
-            self.check_supports(version).await.map_err(rpc_error)?;
-        }
-        let timeout = if is_heartbeat {
-            option.hard_ttl()
-        } else {
-            let seconds = message.encoded_len() / MIN_BYTES_PER_SECOND;
-            APPEND_TIMEOUT + Duration::from_secs(seconds as u64)
-        };
-        let sent_at = Instant::now();
-        let response = self
-            .peers
-            .append(self.target, self.channel, message, timeout)
-            .await;
-        match &response {
-            Ok(_) => self.follower.set_unresponsive(false),
-            Err(PeerError::Unclear(..)) if !is_heartbeat => self.follower.set_unresponsive(true),
-            Err(_) => {}
-        }
-        let response = response.map_err(rpc_error)?;
-        let synced = response.synced.as_ref().map(log_id_from_pb);
-        let outcome = append_outcome_from_pb(response, request.prev_log_id, last)?;
-        let follower = &self.follower;
-        if !matches!(outcome, Err(StreamAppendError::HigherVote(_))) {
-            follower.record_synced(&request.vote, synced);
-        }
-        if let Ok(matching) = outcome {
-            follower.record_synced(&request.vote, matching);
-            follower.record_acknowledged(matching, request.leader_commit);
-            let replies = &self.arbiter.acknowledgments;
-            replies.record_reply(request.vote.leader_id, self.target, sent_at, matching);
-            self.append_limit
-                .record_accepted(matching, request.entries.len(), sent_at.elapsed());
-        }
-        Ok(outcome.map_err(Into::into))
+        let link: &'s Link = self;
+        let timeout = option.hard_ttl();
+        let appends = input.then(move |request| link.prepare_append(request, timeout));
+        let responses = Pipeline::new(appends, move || link.min_round_trip()).into_responses();
+        let convert = |outcome: AppendOutcome| -> AppendResponse { outcome.map_err(Into::into) };
+        let responses: AppendResponses<'s> = Box::pin(responses.map_ok(convert));
+        Box::pin(std::future::ready(Ok(responses)))
     }
 
     async fn vote(

@@ -12,6 +12,7 @@ use tonic::Status;
 
 use crate::consensus::leader::leadership::{APPLIED_POLL_TIMEOUT, Leader};
 use crate::consensus::node::RaftNode;
+use crate::consensus::raft::append_order::AppendOrder;
 use crate::consensus::raft::early_commit::commit_offered;
 use crate::consensus::raft::log_matching;
 use crate::consensus::raft::types::{
@@ -35,6 +36,7 @@ pub(crate) struct RaftServer {
     pub(in crate::consensus) node: Arc<RaftNode>,
     /// Tracks when this node must withhold its vote.
     pub(in crate::consensus) leader: Arc<Leader>,
+    pub(in crate::consensus) append_order: AppendOrder,
 }
 
 impl RaftServer {
@@ -70,7 +72,16 @@ impl RaftServer {
             entries,
             leader_commit: request.committed.as_ref().map(log_id_from_pb),
         };
-        let outcome = self.node.raft.append_entries(request).await;
+        if let Some(previous) = request.prev_log_id
+            && previous.index > last
+            && previous.leader_id == vote.leader_id
+        {
+            self.append_order.wait_for(previous).await;
+            self.node.ensure_running()?;
+        }
+        let end = request.last_log_id();
+        let append = self.node.raft.append_entries(request);
+        let outcome = self.append_order.submit(end, append).await;
         let outcome: AppendOutcome = outcome.map_err(internal_error)?.map_err(Into::into);
         if !matches!(outcome, Err(StreamAppendError::HigherVote(_))) {
             let mut inherited = self.leader.inherited_leases();
