@@ -167,3 +167,29 @@ async fn copy_stores_layers_in_the_regions_of_the_destination() {
     })
     .await;
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_copy_asks_the_leader_only_for_linearizable_tags() {
+    let cluster = Cluster::start(1).await;
+    let client = cluster.client(0);
+    let (amd, arm) = (Image::small("amd"), Image::small("arm"));
+    let index = Image::index(&[("amd64", &amd), ("arm64", &arm)]);
+    for image in [&amd, &arm] {
+        push(&client, "team/app", &image.digest.to_string(), image).await;
+    }
+    push(&client, "team/app", "v1", &index).await;
+    let confirmations = async |destination: &str| {
+        let metric = "roadstead_leader_questions_total{kind=\"miss\"}";
+        let before = cluster.metric(0, metric).await;
+        copied(&client, "team/app:v1", destination).await;
+        cluster.metric(0, metric).await - before
+    };
+    // An overloaded node can lose its lease for a moment.
+    eventually("a copy relies on the read lease", TIMEOUT, || async {
+        (confirmations("prod/app").await == 0.0).then_some(())
+    })
+    .await;
+    client.pull("prod/app", "v1", &index).await.unwrap();
+    set(&cluster, 0, &["set", "strict", "tag-reads=linearizable"]);
+    assert!(confirmations("strict/app").await >= 1.0);
+}

@@ -1,4 +1,4 @@
-//! Copies an image between repositories, as a series of manifest pushes that use the source's blobs.
+//! Copies an image between repositories, as stages of manifest pushes that use the source's blobs.
 //!
 //! The pushes enforce the destination's permissions and policies. This file previews those checks,
 //! so that a refused copy writes nothing unless the state changes while it runs.
@@ -9,6 +9,8 @@
 
 use std::collections::BTreeSet;
 
+use futures_util::{StreamExt, stream};
+
 use crate::model::access::{Action, Effect};
 use crate::model::oci::image_walk::entries;
 use crate::model::oci::{Digest, Reference, Tag};
@@ -16,13 +18,18 @@ use crate::model::policy::Admission;
 use crate::model::policy::admission::CLI_PRODUCT;
 use crate::registry::admission::check::ManifestRequest;
 use crate::registry::error::Error;
+use crate::registry::repository::copy_order::{Push, into_stages};
 use crate::registry::repository::handle::Repository;
-use crate::registry::types::{ManifestPut, Precondition, PutManifest};
+use crate::registry::types::{ManifestPut, PutManifest};
 use crate::state::query::images::copies::{CopyPart, MAX_COPIED_MANIFESTS, MAX_COPIED_REFERENCES};
 use crate::state::{Provenance, View};
 use crate::util::budget::Budget;
 
 const MAX_WARNINGS: usize = 20;
+/// Lets eight platforms and their attestations share their round trips.
+const MAX_CONCURRENT_PUSHES: usize = 16;
+/// Lower, because each vulnerability report is held in memory.
+const MAX_CONCURRENT_REPORTS: usize = 4;
 
 /// A request to copy an image into a repository.
 pub(crate) struct CopyRequest {
@@ -46,33 +53,18 @@ pub(crate) struct Copied {
     pub warnings: Vec<String>,
 }
 
-/// One manifest push of a copy.
-struct Push {
-    digest: Digest,
-    tag: Option<Tag>,
-    precondition: Precondition,
-    /// An index that lacks platforms counts as complete only if it is recorded as imported.
-    is_import: bool,
-}
-
-impl Push {
-    fn new(part: &CopyPart, tag: Option<&Tag>) -> Push {
-        Push {
-            digest: part.digest.clone(),
-            tag: tag.cloned(),
-            precondition: Precondition::default(),
-            is_import: part.lacks_children,
-        }
-    }
-}
-
 impl Repository {
     /// Copies an image into this repository, with its platforms and attachments.
     pub(crate) async fn copy_image(&self, request: &CopyRequest) -> Result<Copied, Error> {
         let (source, view) = (&request.source, self.registry.view());
-        // A stale state could resolve the source tag to an older image, or lack its signatures.
-        let metadata = self.registry.metadata();
-        metadata.confirm(Budget::default(), |_| Ok(())).await?;
+        // A stale state could resolve the source tag to an older image, or lack its signatures. A
+        // read lease rules that out (A9).
+        if !self.registry.metadata().is_fresh()
+            || view.reads_are_linearizable(&source.name)?
+            || view.reads_are_linearizable(&self.name)?
+        {
+            self.confirm_state().await?;
+        }
         self.check_accepts_pushes()?;
         self.check_residency(source)?;
         let (reference, mut warnings) = (&request.reference, Vec::new());
@@ -95,23 +87,24 @@ impl Repository {
         if source.name != self.name {
             parts = request.admit(parts, &mut warnings).await?;
         }
-        let pushes = self.plan_pushes(request, &image.digest, &parts, &mut warnings)?;
-        self.check_quota(&parts, &pushes).await?;
-        let (count, mut index) = (pushes.len(), None);
-        for (position, push) in pushes.into_iter().enumerate() {
+        let stages = self.plan_pushes(request, &image.digest, &parts, &mut warnings)?;
+        self.check_quota(&parts, &stages).await?;
+        let (count, mut index) = (stages.len(), None);
+        for (position, stage) in stages.into_iter().enumerate() {
             if position + 1 == count {
                 self.check_still_stored(&parts)?;
             }
-            let pushed = self.push_from(source, push).await?;
-            warnings.extend(pushed.warnings);
-            index = Some(pushed.index);
-        }
-        for part in parts.iter().filter(|part| !part.is_attachment) {
-            let reports = self.registry.copy_reports(source, &self.name, &part.digest);
-            if let Err(error) = Box::pin(reports).await {
-                warnings.push(format!("a vulnerability report was not copied: {error}"));
-                break;
+            let mut results = stream::iter(stage)
+                .map(|push| Box::pin(self.push_from(source, push)))
+                .buffered(MAX_CONCURRENT_PUSHES);
+            while let Some(result) = results.next().await {
+                let pushed = result?;
+                warnings.extend(pushed.warnings);
+                index = index.max(Some(pushed.index));
             }
+        }
+        if let Err(error) = self.copy_all_reports(source, &parts).await {
+            warnings.push(format!("a vulnerability report was not copied: {error}"));
         }
         if let Ok(Some(reason)) = self.denial_in(&view, &image.digest).await {
             warnings.insert(0, format!("pulls of the copy are blocked: {reason}"));
@@ -128,6 +121,31 @@ impl Repository {
             index,
             warnings,
         })
+    }
+
+    /// Waits until the leader has confirmed that this node's state is current.
+    async fn confirm_state(&self) -> Result<(), Error> {
+        let metadata = self.registry.metadata();
+        Ok(metadata.confirm(Budget::default(), |_| Ok(())).await?)
+    }
+
+    /// Copies the vulnerability reports of an image and its platforms. Stops at the first failure.
+    async fn copy_all_reports(&self, source: &Repository, parts: &[CopyPart]) -> Result<(), Error> {
+        let mut images = Vec::new();
+        for part in parts {
+            if !part.is_attachment {
+                images.push(part.digest.clone());
+            }
+        }
+        let mut results = stream::iter(images)
+            .map(|image| async move {
+                Box::pin(self.registry.copy_reports(source, &self.name, &image)).await
+            })
+            .buffered(MAX_CONCURRENT_REPORTS);
+        while let Some(result) = results.next().await {
+            result?;
+        }
+        Ok(())
     }
 
     /// Fails if this repository may store blobs in a region that the source's policy excludes.
@@ -212,7 +230,15 @@ impl Repository {
                 }
             }
         }
-        let parts = self.parts(source, image).await?;
+        let mut parts = self.parts(source, image).await?;
+        // As for a pull by digest, only the leader can confirm that a part is missing.
+        if parts
+            .iter()
+            .any(|part| part.lacks_blobs || part.lacks_children)
+        {
+            self.confirm_state().await?;
+            parts = self.parts(source, image).await?;
+        }
         let name = format!("{}@{image}", source.name);
         let allows_sparse = view.policy(&(&self.name).into())?.sparse.value;
         let (from, digest) = (source.name.clone(), image.clone());
@@ -231,14 +257,14 @@ impl Repository {
         Ok(parts)
     }
 
-    /// Returns the pushes that the destination needs, in order.
+    /// Returns the pushes that the destination needs, in stages.
     fn plan_pushes(
         &self,
         request: &CopyRequest,
         image: &Digest,
         parts: &[CopyPart],
         warnings: &mut Vec<String>,
-    ) -> Result<Vec<Push>, Error> {
+    ) -> Result<Vec<Vec<Push>>, Error> {
         let mut pushes = Vec::new();
         for part in parts {
             let count = pushes.len();
@@ -255,14 +281,11 @@ impl Repository {
         }
         let root = parts.iter().find(|part| part.digest == *image);
         let root = root.ok_or(Error::ManifestUnknown)?;
-        if let Some(tag) = &request.tag
-            && !self.has_kept_tag(tag, image)?
-        {
-            // If no attachment follows the image, one push both stores and tags it.
-            pushes.pop_if(|last: &mut Push| last.digest == *image && last.tag.is_none());
-            pushes.push(Push::new(root, Some(tag)));
-        }
-        Ok(pushes)
+        let tagging = match &request.tag {
+            Some(tag) if !self.has_kept_tag(tag, image)? => Some(Push::new(root, Some(tag))),
+            _ => None,
+        };
+        Ok(into_stages(pushes, tagging))
     }
 
     /// Returns whether `tag` points to `digest`, and is not a cached tag that could be evicted.
@@ -316,7 +339,8 @@ impl Repository {
     }
 
     /// Fails if the pushes together would exceed a quota.
-    async fn check_quota(&self, parts: &[CopyPart], pushes: &[Push]) -> Result<(), Error> {
+    async fn check_quota(&self, parts: &[CopyPart], stages: &[Vec<Push>]) -> Result<(), Error> {
+        let pushes: Vec<&Push> = stages.iter().flatten().collect();
         let pushed: BTreeSet<&Digest> = pushes.iter().map(|push| &push.digest).collect();
         let mut blobs = BTreeSet::new();
         for part in parts {

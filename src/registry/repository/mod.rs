@@ -3,6 +3,7 @@
 mod blobs;
 pub(super) mod client;
 pub(super) mod copy;
+mod copy_order;
 pub(super) mod handle;
 mod manifests;
 mod ranges;

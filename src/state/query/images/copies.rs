@@ -27,6 +27,8 @@ pub(crate) struct CopyPart {
     pub tags: Vec<Tag>,
     pub is_attachment: bool,
     pub has_subject: bool,
+    /// The children of this manifest and, for an attachment, the manifests that it describes.
+    pub prerequisites: Vec<Digest>,
     /// The blobs that the source repository has, with their sizes.
     pub blobs: Vec<(Digest, u64)>,
     pub lacks_blobs: bool,
@@ -49,6 +51,7 @@ impl View {
     ) -> io::Result<Option<Vec<CopyPart>>> {
         let mut parts: Vec<CopyPart> = Vec::new();
         let mut tags: BTreeMap<Digest, Vec<Tag>> = BTreeMap::new();
+        let mut subjects: BTreeMap<Digest, Vec<Digest>> = BTreeMap::new();
         let (mut walk, mut references) = (ImageWalk::new(image.clone()), 0);
         while let Some(visit) = walk.next() {
             let (digest, is_attachment) = match visit {
@@ -89,6 +92,10 @@ impl View {
                     tags.entry(target).or_default().push(tag);
                 }
             }
+            for attachment in &attachments {
+                let described = subjects.entry(attachment.clone()).or_default();
+                described.push(digest.clone());
+            }
             references += part.blobs.len() + children.len() + attachments.len();
             if !walk.expand(part, children, attachments) || references > MAX_COPIED_REFERENCES {
                 return Ok(None);
@@ -96,6 +103,10 @@ impl View {
         }
         for part in &mut parts {
             part.tags = tags.remove(&part.digest).unwrap_or_default();
+            if part.is_attachment {
+                let described = subjects.remove(&part.digest).unwrap_or_default();
+                part.prerequisites.extend(described);
+            }
         }
         Ok(Some(parts))
     }
@@ -126,6 +137,7 @@ impl View {
             tags: Vec::new(),
             is_attachment,
             has_subject: !record.subject.is_empty(),
+            prerequisites: Vec::new(),
             blobs: Vec::new(),
             lacks_blobs: false,
             lacks_children: false,
@@ -149,6 +161,7 @@ impl View {
                 part.lacks_children |= !record.blobs.iter().any(|blob| blob.digest == *child);
             }
         }
+        part.prerequisites.clone_from(&children);
         Ok(Some((part, children)))
     }
 
