@@ -183,6 +183,31 @@ fn each_image_of_a_batch_has_its_own_regions() {
 }
 
 #[test]
+fn pages_of_blobs_have_the_holders_of_each_blob() {
+    let mut replica = Replica::new();
+    replica.propose(1, put(push("a", 100, &[], &[1, 2, 3, 4, 5])));
+    report_lost(&mut replica, 1, &[1, 2]);
+    report_lost(&mut replica, 2, &[2, 3]);
+    report_cached(&mut replica, 3, &[3, 4]);
+    let view = replica.view();
+    let mut expected = Vec::new();
+    for blob in BTreeSet::from([1, 2, 3, 4, 5].map(digest)) {
+        let record = view.blob(&blob).unwrap().unwrap();
+        expected.push((blob, record));
+    }
+    for limit in 1..=6 {
+        let mut found = view.blobs(None, limit).unwrap();
+        while let Some((last, _)) = found.last()
+            && let page = view.blobs(Some(last), limit).unwrap()
+            && !page.is_empty()
+        {
+            found.extend(page);
+        }
+        assert_eq!(found, expected, "pages of {limit}");
+    }
+}
+
+#[test]
 fn cached_copies_are_not_counted_as_replicas() {
     let mut replica = Replica::new();
     replica.propose(1, put(push("a", 100, &["v1"], &[1, 2])));

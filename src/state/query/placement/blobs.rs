@@ -3,8 +3,12 @@
 //! A repository may read a blob only if it has a *link* to it. A link is local to the node that
 //! received the upload until a manifest adds it to the replicated state.
 
+use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 use std::io;
+use std::ops::Bound;
 
+use crate::db::kv::batch::prefix_end;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::policy::ReplicaRequirements;
 use crate::model::proto::state::v1 as pb;
@@ -33,6 +37,15 @@ pub struct Blob {
 }
 
 impl Blob {
+    fn of(record: &pb::BlobRecord, holders: Vec<Holder>) -> Blob {
+        Blob {
+            size: record.size,
+            refs: record.refs,
+            holders,
+            wanted: ReplicaRequirements::of(record),
+        }
+    }
+
     /// Returns the nodes that have a replica.
     pub(crate) fn replica_holders(&self) -> Vec<NodeId> {
         let counted = self.holders.iter().filter(|holder| holder.counted);
@@ -62,23 +75,44 @@ impl View {
             let node = self.store_owner(store)?;
             holders.push(Holder { node, counted });
         }
-        Ok(Blob {
-            size: record.size,
-            refs: record.refs,
-            holders,
-            wanted: ReplicaRequirements::of(record),
-        })
+        Ok(Blob::of(record, holders))
     }
 
     /// Returns a page of the recorded blobs after `after`, in key order.
     pub fn blobs(&self, after: Option<&Digest>, limit: usize) -> io::Result<Vec<(Digest, Blob)>> {
         let after = after.map(keys::blob);
+        let page = self.page(keys::BLOBS, after.as_deref(), limit)?;
         let mut blobs = Vec::new();
-        for (key, value) in self.page(keys::BLOBS, after.as_deref(), limit)? {
-            let record = value.decode()?;
+        for (key, value) in &page {
             let (digest, _) = keys::valid(keys::take_digest(&key[1..]))?;
-            let blob = self.with_holders(&digest, &record)?;
-            blobs.push((digest, blob));
+            blobs.push((digest, Blob::of(&value.decode()?, Vec::new())));
+        }
+        let (Some((first, _)), Some((last, _))) = (blobs.first(), blobs.last()) else {
+            return Ok(blobs);
+        };
+        // Both tables are ordered by digest, so one range has the holders of the whole page.
+        let start = keys::holders(first).to_vec();
+        let end = prefix_end(&keys::holders(last));
+        let end = end.as_deref().map_or(Bound::Unbounded, Bound::Excluded);
+        let mut owners = BTreeMap::new();
+        for (key, value) in self
+            .tree
+            .page(Bound::Included(start.as_slice()), end, usize::MAX)?
+        {
+            let (encoded_digest, store) = keys::valid(key[1..].split_last_chunk::<8>())?;
+            // A blob may have been added since the page was read.
+            let Ok(position) =
+                page.binary_search_by(|(blob_key, _)| blob_key[1..].cmp(encoded_digest))
+            else {
+                continue;
+            };
+            let store = NodeId(u64::from_be_bytes(*store));
+            let node = match owners.entry(store) {
+                Entry::Occupied(known) => *known.get(),
+                Entry::Vacant(unknown) => *unknown.insert(self.store_owner(store)?),
+            };
+            let counted = keys::HOLDERS.decode(&value)?.counted;
+            blobs[position].1.holders.push(Holder { node, counted });
         }
         Ok(blobs)
     }
