@@ -88,6 +88,12 @@ async fn untagged_images_are_shown_and_kept_until_they_are_due() {
         ]),
         json!([2, 20])
     );
+    let mut expected = client.json("/api/v1/usage").await.unwrap();
+    expected["untagged"] = json!({});
+    assert_eq!(
+        client.json("/api/v1/usage?brief=true").await.unwrap(),
+        expected
+    );
     let layer = random_bytes(4, 100_000);
     let path = format!("/v2/cache/blobs/uploads/?digest={}", sha256(&layer));
     let refused = client

@@ -14,6 +14,7 @@ use crate::api::endpoints::{GetGrowth, ListUsage, UsageQuery};
 use crate::api::types::{Growth, GrowthPoint, PrefixUsage, Usage};
 use crate::model::access::Pattern;
 use crate::model::policy::Prefix;
+use crate::model::space::UntaggedUse;
 use crate::state::View;
 
 pub fn routes() -> Vec<Route> {
@@ -31,6 +32,7 @@ async fn list(
 ) -> ApiResult<Usage> {
     let page = parse_query(query, IMAGE_HINT)?;
     let limit = page_size(page.limit, MAX_PAGE_SIZE);
+    let is_brief = page.brief == Some(true);
     let administered = caller.administers;
     let walk = api.walk(move |view| {
         // One extra row shows whether there is another page.
@@ -38,24 +40,11 @@ async fn list(
         let has_more = prefixes.len() > limit;
         prefixes.truncate(limit);
         let last = prefixes.last().filter(|_| has_more);
-        let (mut rows, mut untagged, mut budget) = (
-            Vec::from_iter(&prefixes),
-            BTreeMap::new(),
-            MAX_MEASURED_ITEMS,
-        );
-        rows.sort_by_key(|row| {
-            (
-                row.quota_bytes.is_none(),
-                row.prefix.contains('/'),
-                row.blobs,
-            )
-        });
-        for row in rows {
-            untagged.extend(
-                view.untagged_use(&row.prefix, &mut budget)?
-                    .map(|it| (row.prefix.clone(), it)),
-            );
-        }
+        let untagged = if is_brief {
+            BTreeMap::new()
+        } else {
+            measure_untagged(view, &prefixes)?
+        };
         Ok(Usage {
             last: last.map(|row| row.prefix.clone()),
             prefixes,
@@ -64,6 +53,29 @@ async fn list(
         })
     });
     Ok(Json(walk.await?))
+}
+
+/// Measures the untagged images of as many prefixes as the budget allows, those with a quota first.
+fn measure_untagged(
+    view: &View,
+    prefixes: &[PrefixUsage],
+) -> io::Result<BTreeMap<String, UntaggedUse>> {
+    let mut rows = Vec::from_iter(prefixes);
+    rows.sort_by_key(|row| {
+        (
+            row.quota_bytes.is_none(),
+            row.prefix.contains('/'),
+            row.blobs,
+        )
+    });
+    let mut budget = MAX_MEASURED_ITEMS;
+    let mut measured = BTreeMap::new();
+    for row in rows {
+        if let Some(untagged) = view.untagged_use(&row.prefix, &mut budget)? {
+            measured.insert(row.prefix.clone(), untagged);
+        }
+    }
+    Ok(measured)
 }
 
 /// Returns up to `limit` prefixes after `after` that one of the `administered` patterns covers.

@@ -135,6 +135,8 @@ pub struct UsageQuery {
     pub last: Option<String>,
     // Accepted and ignored, as in earlier releases.
     pub search: Option<String>,
+    /// `true` to leave `untagged` empty, which is much faster
+    pub brief: Option<bool>,
     /// Maximum number of prefixes per page (up to 1000)
     pub limit: Option<usize>,
 }

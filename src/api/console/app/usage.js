@@ -34,7 +34,7 @@ function Quota({ used, limit, refused, children }) {
 }
 
 function Prefixes() {
-  const live = useLive('/usage', 10000);
+  const live = useLive('/usage?brief=true', 10000);
   const [selected, setShown] = useState();
   // The first row is the widest prefix: `*` for registry administrators.
   const shown = selected ?? live.data?.prefixes[0]?.prefix;

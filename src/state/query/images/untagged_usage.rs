@@ -49,11 +49,19 @@ impl View {
             return Ok(None);
         };
         *budget = left;
-        let (mut images, mut sizes) = (0, HashMap::<String, u64>::new());
+        let mut images = 0;
+        let mut repositories = Vec::new();
         for repository in self.repositories_under(&prefix.parse().map_err(io::Error::other)?)? {
-            let untagged =
-                Vec::from_iter(self.untagged(&repository)?.into_iter().map(|it| it.digest));
+            let found = self.untagged(&repository)?.into_iter();
+            let untagged = Vec::from_iter(found.map(|manifest| manifest.digest));
             images += untagged.len() as u64;
+            repositories.push((repository, untagged));
+        }
+        if images == 0 {
+            return Ok(Some(UntaggedUse::default()));
+        }
+        let mut sizes = HashMap::<String, u64>::new();
+        for (repository, untagged) in repositories {
             let (mut unneeded, all) = (
                 self.reachable_from(&repository, untagged)?,
                 self.held_manifests(&repository)?,
