@@ -33,7 +33,7 @@ impl Replicated {
     }
 
     /// Returns whether `receipt` is unexpired and from the current boot of an active member (I4).
-    fn is_valid_receipt(&self, node: usize, receipt: Receipt, setup: &Setup) -> bool {
+    pub fn is_valid_receipt(&self, node: usize, receipt: Receipt, setup: &Setup) -> bool {
         let has_fault = |fault| setup.has_fault(fault);
         receipt.boot != 0
             && (receipt.until > self.now || has_fault(Fault::ReceiptsNeverExpire))
@@ -65,6 +65,11 @@ impl Replicated {
                 self.holders.0 |= issuers.0;
                 true
             }
+            Entry::Retag {
+                manifest,
+                node,
+                receipt,
+            } => self.retag(manifest, node as usize, receipt, setup),
             Entry::Delete { manifest } => {
                 let existed = self.manifests >> manifest & 1 == 1;
                 self.manifests &= !(1 << manifest);
@@ -137,6 +142,23 @@ impl Replicated {
             Entry::Gone { node } => self.set_gone(node as usize, true, setup),
             Entry::Back { node } => self.set_gone(node as usize, false, setup),
         }
+    }
+
+    /// Accepts a retag if the manifest exists, the proposer has a valid receipt, and enough live
+    /// holders are recorded (A36).
+    fn retag(&mut self, manifest: u8, node: usize, receipt: Receipt, setup: &Setup) -> bool {
+        let has_receipt = self.is_valid_receipt(node, receipt, setup);
+        let mut holders = self.holders;
+        if has_receipt {
+            holders.set(node, true);
+        }
+        let is_accepted = self.manifests >> manifest & 1 == 1
+            && (has_receipt || setup.has_fault(Fault::RetagNeedsNoReceipt))
+            && holders.intersection(self.live()).len() >= self.required_receipts(setup);
+        if is_accepted {
+            self.holders = holders;
+        }
+        is_accepted
     }
 
     fn remove_holder(&mut self, node: usize, setup: &Setup) -> bool {

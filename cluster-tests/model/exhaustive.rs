@@ -2,7 +2,7 @@
 //!
 //! Two-node searches start empty. Most three-node searches start with a pushed manifest, and all
 //! have tighter bounds. The full state space is too large, so each search combines the replica
-//! lifecycle with one of evictions, releases, snapshots, restarts, removals and links.
+//! lifecycle with one of evictions, releases, snapshots, restarts, removals, links and retags.
 //!
 //! `ROADSTEAD_ROUNDS` above 1 widens the two-node bounds, and adds wide three-node searches that
 //! stop at a state limit.
@@ -139,6 +139,14 @@ fn two_nodes_restart_with_stale_or_empty_disk() {
 fn two_nodes_keep_promises_to_clients() {
     let setup = Setup::two_nodes("links", LINKS).with_manifests(1);
     assert_safe_exhaustively(&bounded(setup.with_links_after_delete(), (3, 1), (4, 2)));
+}
+
+#[test]
+fn two_nodes_retag_with_unreported_file_loss() {
+    let budgets = [(Retags, 1), (Fetches, 1), (FileLosses, 1), (Destroyed, 1)];
+    let setup = Setup::two_nodes("retags", &with_crashes_if_long(&budgets));
+    let setup = setup.with_replication(2, 2).with_manifests(1);
+    assert_safe_exhaustively(&setup.with_initial_push().with_bounds(2, 2));
 }
 
 /// Searches `narrow` exhaustively, starting with a pushed manifest. Long runs also search with

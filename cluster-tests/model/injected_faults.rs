@@ -233,6 +233,26 @@ fn a8_links_do_not_age_while_a_node_catches_up() {
     );
 }
 
+const RETAG_AND_FILE_LOSS: &[(Action, u8)] = &[(Retags, 1), (FileLosses, 1), (Destroyed, 1)];
+
+#[test]
+fn a36_retag_needs_the_receipt_of_its_proposer() {
+    let setup = one_push("A36, commit", RETAG_AND_FILE_LOSS).with_initial_push();
+    assert_finds(Violation::TagWithoutFile, setup, &[RetagNeedsNoReceipt]);
+}
+
+#[test]
+fn a36_retag_is_acknowledged_only_with_the_receipts_of_its_peers() {
+    let setup = one_push("A36, acknowledgment", RETAG_AND_FILE_LOSS)
+        .with_replication(2, 2)
+        .with_initial_push();
+    assert_finds(
+        Violation::UnconfirmedRetag,
+        setup,
+        &[RetagSkipsConfirmation],
+    );
+}
+
 #[test]
 fn g3_receipts_expire() {
     let setup = one_push("G3", &[(Uploads, UNLIMITED)]);

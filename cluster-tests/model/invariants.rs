@@ -20,6 +20,10 @@ pub enum Violation {
     UnsafeDeletion,
     /// A client was told that the blob exists, but no node has it (A8, I12).
     PromiseNotKept,
+    /// A retag took effect although the blob had no file when the request arrived (A36).
+    TagWithoutFile,
+    /// A retag was acknowledged although too few files remained when the request arrived (A36).
+    UnconfirmedRetag,
     /// A node became a holder without a valid receipt (I4).
     ReceiptMiscounted,
     /// A node issued a receipt or deleted a file before its boot was announced (I10).
@@ -82,6 +86,9 @@ pub fn check_step(
     if is_unsafe_deletion(step, before, head, after, setup) {
         return Some(Violation::UnsafeDeletion);
     }
+    if let Some(violation) = check_retag(step, before, head, setup) {
+        return Some(violation);
+    }
     if !checks_rules(setup) {
         return None;
     }
@@ -93,7 +100,11 @@ pub fn check_step(
             issuers: receipts_of,
             ..
         } => check_announced(receipts_of, before, setup),
-        Step::ProposeHold(node) | Step::Sweep(node) | Step::Evict(node) => {
+        Step::ProposeHold(node)
+        | Step::Retag(node)
+        | Step::ConfirmRetag(node)
+        | Step::Sweep(node)
+        | Step::Evict(node) => {
             let mut actor = NodeSet::default();
             actor.set(node, true);
             check_announced(actor, before, setup)
@@ -140,6 +151,27 @@ fn is_unsafe_deletion(
     files.contains(node) && remaining < applied.required_receipts(setup)
 }
 
+/// Checks the commit and the acknowledgment of a retag against the real files. Unlike in I1, a file
+/// that was destroyed before the request is no excuse, because the request must notice the loss.
+fn check_retag(step: Step, world: &World, head: &Replicated, setup: &Setup) -> Option<Violation> {
+    let request = world.retag?;
+    let destroyed_since = request.destroyed_budget - world.budgets.remaining(Action::Destroyed);
+    let files = world.files(head).len() + destroyed_since;
+    match step {
+        Step::Commit(entry @ Entry::Retag { .. }) => {
+            let mut applied = *head;
+            (applied.apply(entry, setup) && files == 0).then_some(Violation::TagWithoutFile)
+        }
+        Step::AcknowledgeRetag => {
+            // A lagging proposer decides as of an earlier entry, which a deletion may have followed.
+            let is_current = world.nodes[request.node as usize].applied as usize == world.log.len();
+            let is_short = files < head.required_receipts(setup);
+            (is_current && is_short).then_some(Violation::UnconfirmedRetag)
+        }
+        _ => None,
+    }
+}
+
 /// Returns whether `entry` adds a holder without an unexpired receipt from its current boot (I4).
 fn is_miscounted(entry: Entry, head: &Replicated, setup: &Setup) -> bool {
     let mut applied = *head;
@@ -150,7 +182,7 @@ fn is_miscounted(entry: Entry, head: &Replicated, setup: &Setup) -> bool {
         .any(|node| {
             let receipt = match entry {
                 Entry::Push { receipts, .. } => receipts[node],
-                Entry::Hold { receipt, .. } => receipt,
+                Entry::Hold { receipt, .. } | Entry::Retag { receipt, .. } => receipt,
                 _ => return true,
             };
             let is_valid = receipt.until > head.now && receipt.boot == head.boots[node];

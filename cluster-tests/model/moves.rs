@@ -52,6 +52,11 @@ pub enum Step {
         manifest: u8,
         issuers: NodeSet,
     },
+    /// The node proposes a push of an existing manifest, with its own receipt.
+    Retag(usize),
+    /// The node issues a receipt for the pending retag.
+    ConfirmRetag(usize),
+    AcknowledgeRetag,
     Commit(Entry),
     ProposeRemoval {
         node: usize,
@@ -112,6 +117,7 @@ pub fn next(world: &World, setup: &Setup) -> Vec<Successor> {
         moves.add_blob_checks();
     }
     moves.add_pushes();
+    moves.add_retag_steps();
     if world.log.len() < setup.unapplied {
         moves.add_leader_steps();
         moves.add_operator_steps();

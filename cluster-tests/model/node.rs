@@ -4,7 +4,9 @@
 //! rule says that it queries them.
 
 use crate::setup::{Fault, Setup};
-use crate::state::{Entry, NEVER, NO_RECEIPT, Node, NodeSet, Receipt, Replicated, Status, World};
+use crate::state::{
+    Entry, NEVER, NO_RECEIPT, Node, NodeSet, Receipt, Replicated, RetagRequest, Status, World,
+};
 
 /// Returns whether the node has applied its own `Boot` entry. Until then, it issues no receipts and
 /// deletes no files (A5).
@@ -83,6 +85,18 @@ pub fn issue_receipt(local: &mut Node, replica: &Replicated, setup: &Setup) -> R
     }
 }
 
+/// Returns whether the proposer may acknowledge a retag: it has applied the entry, and enough live
+/// holders have issued valid receipts (A36). Otherwise, it commits its receipts like a push.
+pub fn may_acknowledge(request: &RetagRequest, replica: &Replicated, setup: &Setup) -> bool {
+    let mut issuers = NodeSet::default();
+    for (node, &receipt) in request.receipts.iter().enumerate() {
+        issuers.set(node, replica.is_valid_receipt(node, receipt, setup));
+    }
+    let holders = replica.holders.intersection(replica.live());
+    let is_confirmed = issuers.intersection(holders).len() >= replica.required_receipts(setup);
+    request.is_applied && (is_confirmed || setup.has_fault(Fault::RetagSkipsConfirmation))
+}
+
 /// Returns whether the node is up to date enough to confirm any blob to a client (A8).
 pub fn may_confirm(
     replica: &Replicated,
@@ -137,6 +151,12 @@ impl World {
             self.extend_link(node, &before, 1);
         }
         self.on_announced(node, &before, &after, setup);
+        if let Some(request) = &mut self.retag
+            && request.node as usize == node
+            && matches!(entry, Entry::Retag { .. })
+        {
+            request.is_applied = took_effect;
+        }
         let local = &mut self.nodes[node];
         let is_own_release = matches!(entry, Entry::Release { node: n, .. } if n as usize == node);
         if is_own_release

@@ -37,7 +37,9 @@ impl Entry {
                     receipt.age_one_tick(setup);
                 }
             }
-            Entry::Hold { receipt, .. } => receipt.age_one_tick(setup),
+            Entry::Hold { receipt, .. } | Entry::Retag { receipt, .. } => {
+                receipt.age_one_tick(setup)
+            }
             _ => {}
         }
     }
@@ -83,6 +85,11 @@ impl World {
         }
         for entry in self.log.iter_mut().chain(self.proposals.iter_mut()) {
             entry.age_one_tick(setup);
+        }
+        if let Some(request) = &mut self.retag {
+            for receipt in &mut request.receipts {
+                receipt.age_one_tick(setup);
+            }
         }
         self.proposals.sort_unstable();
     }
@@ -137,6 +144,7 @@ impl Entry {
                 *reached = reached.permuted(permutation);
             }
             Entry::Hold { node, .. }
+            | Entry::Retag { node, .. }
             | Entry::Lost { node }
             | Entry::Drain { node }
             | Entry::Remove { node, .. }
@@ -168,6 +176,10 @@ impl World {
         let mut world = *self;
         world.base = self.base.permuted(permutation);
         world.nodes = permute(&self.nodes, permutation);
+        if let Some(request) = &mut world.retag {
+            request.node = permutation[request.node as usize];
+            request.receipts = permute(&request.receipts, permutation);
+        }
         for entry in world.log.iter_mut().chain(world.proposals.iter_mut()) {
             *entry = entry.permuted(permutation);
         }

@@ -6,7 +6,7 @@
 use crate::moves::{Moves, Step};
 use crate::node;
 use crate::setup::{Action, Fault};
-use crate::state::{Entry, NodeSet};
+use crate::state::{Entry, MAX_NODES, NO_RECEIPT, NodeSet, RetagRequest};
 
 impl Moves<'_> {
     /// Adds the HEAD and mount requests that some node would answer with success.
@@ -37,6 +37,11 @@ impl Moves<'_> {
         }
     }
 
+    fn can_issue_receipt(&self, id: usize) -> bool {
+        let (replica, local) = (&self.replicas[id], &self.world.nodes[id]);
+        local.is_up() && local.has_file && node::is_announced(replica, id, local, self.setup)
+    }
+
     /// Adds a push of the next manifest for each sufficient set of receipts.
     pub fn add_pushes(&mut self) {
         let (setup, head) = (self.setup, self.head);
@@ -53,11 +58,8 @@ impl Moves<'_> {
             return;
         }
         let mut eligible = NodeSet::default();
-        for (id, local) in self.world.nodes.iter().enumerate() {
-            let replica = &self.replicas[id];
-            let can_issue =
-                local.is_up() && local.has_file && node::is_announced(replica, id, local, setup);
-            eligible.set(id, can_issue);
+        for id in 0..setup.nodes {
+            eligible.set(id, self.can_issue_receipt(id));
         }
         for bits in 1..1u8 << setup.nodes {
             let issuers = NodeSet(bits);
@@ -72,6 +74,65 @@ impl Moves<'_> {
                 world.propose(Entry::Push { manifest, receipts });
             });
         }
+    }
+
+    /// Adds the start of a retag at each node or, while one is pending, its receipts and its
+    /// acknowledgment. Receipts can be issued before or after the commit.
+    pub fn add_retag_steps(&mut self) {
+        let setup = self.setup;
+        let Some(request) = self.world.retag else {
+            if self.world.budgets.allows(Action::Retags) && self.may_propose() {
+                (0..setup.nodes).for_each(|id| self.add_retag(id));
+            }
+            return;
+        };
+        for id in 0..setup.nodes {
+            if request.receipts[id] == NO_RECEIPT && self.can_issue_receipt(id) {
+                let replica = self.replicas[id];
+                self.add(Step::ConfirmRetag(id), None, |world| {
+                    let mut request = request;
+                    request.receipts[id] =
+                        node::issue_receipt(&mut world.nodes[id], &replica, setup);
+                    world.retag = Some(request);
+                });
+            }
+        }
+        let proposer = request.node as usize;
+        if self.world.nodes[proposer].is_up()
+            && node::may_acknowledge(&request, &self.replicas[proposer], setup)
+        {
+            self.add(Step::AcknowledgeRetag, None, |world| world.retag = None);
+        }
+    }
+
+    fn add_retag(&mut self, id: usize) {
+        let (setup, replica) = (self.setup, self.replicas[id]);
+        let Some(manifest) = (0..8).find(|m| replica.manifests >> m & 1 == 1) else {
+            return;
+        };
+        let can_issue = self.can_issue_receipt(id);
+        let skips_receipt =
+            setup.has_fault(Fault::RetagNeedsNoReceipt) && self.world.nodes[id].is_up();
+        if !can_issue && !skips_receipt {
+            return;
+        }
+        self.add(Step::Retag(id), Some(Action::Retags), |world| {
+            let mut receipts = [NO_RECEIPT; MAX_NODES];
+            if can_issue {
+                receipts[id] = node::issue_receipt(&mut world.nodes[id], &replica, setup);
+            }
+            world.propose(Entry::Retag {
+                manifest,
+                node: id as u8,
+                receipt: receipts[id],
+            });
+            world.retag = Some(RetagRequest {
+                node: id as u8,
+                is_applied: false,
+                receipts,
+                destroyed_budget: world.budgets.remaining(Action::Destroyed),
+            });
+        });
     }
 
     /// Adds the commit of each pending proposal, a tick, and `Gone` and `Back` entries.

@@ -33,6 +33,8 @@ pub enum Action {
     /// The leader marks a node as gone.
     Gone,
     Drains,
+    /// A client pushes an existing manifest again. A setup allows this at most once.
+    Retags,
     /// A HEAD request succeeds.
     Heads,
     Mounts,
@@ -118,6 +120,10 @@ pub enum Fault {
     LaggingNodeConfirms,
     /// Links age while a node catches up on old ticks (A8).
     LinksAgeWhileBehind,
+    /// A retag is applied on the strength of the holder records alone (A36).
+    RetagNeedsNoReceipt,
+    /// A retag is acknowledged without the receipts of the peers (A36).
+    RetagSkipsConfirmation,
     /// Receipts never expire (G3).
     ReceiptsNeverExpire,
     /// Garbage collection ignores pins (G4).

@@ -92,6 +92,12 @@ pub enum Entry {
         manifest: u8,
         receipts: [Receipt; MAX_NODES],
     },
+    /// A push of an existing manifest, with only the receipt of its proposer `node`.
+    Retag {
+        manifest: u8,
+        node: u8,
+        receipt: Receipt,
+    },
     Delete {
         manifest: u8,
     },
@@ -256,6 +262,18 @@ impl Node {
     }
 }
 
+/// A push of an existing manifest that is not yet acknowledged (A36).
+#[derive(Clone, Copy, Hash)]
+pub struct RetagRequest {
+    /// The node that has proposed the `Retag` entry.
+    pub node: u8,
+    /// Whether that node has applied the entry, and the entry took effect.
+    pub is_applied: bool,
+    pub receipts: [Receipt; MAX_NODES],
+    /// The remaining `Destroyed` budget when the request arrived. Only the invariants read it.
+    pub destroyed_budget: u8,
+}
+
 /// The complete state of the cluster and its clients.
 #[derive(Clone, Copy, Hash)]
 pub struct World {
@@ -270,6 +288,7 @@ pub struct World {
     pub budgets: Budgets,
     /// The time until which a client relies on a confirmation that the blob exists.
     pub promised_until: Time,
+    pub retag: Option<RetagRequest>,
 }
 
 impl World {
@@ -309,6 +328,7 @@ impl World {
             nodes,
             budgets: setup.budgets,
             promised_until: NEVER,
+            retag: None,
         }
     }
 

@@ -24,6 +24,7 @@ const OPTIONAL_ACTIONS: &[(Action, u8)] = &[
     (EntryLosses, 2),
     (Gone, 2),
     (Drains, 1),
+    (Retags, 1),
     (Heads, UNLIMITED),
     (Mounts, UNLIMITED),
     (Destroyed, 1),
