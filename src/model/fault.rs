@@ -30,6 +30,9 @@ faults! {
     AcknowledgesWithOneRegion: "state::machine::tests::manifests::push_needs_valid_receipts_from_enough_regions",
     CountsExpiredReceipts: "state::machine::tests::manifests::push_needs_valid_receipts_from_enough_regions",
     CountsReceiptsFromEarlierBoot: "state::machine::tests::manifests::push_needs_valid_receipts_from_enough_regions",
+    // A retag, the push of a stored manifest, is committed while the peers' receipts are requested.
+    RetagsWithoutReceipts: "state::machine::tests::retags::a_retag_needs_a_valid_receipt_for_every_blob",
+    ConfirmsRetagsFromRecords: "state::machine::tests::retags::only_valid_receipts_of_recorded_holders_confirm_a_retag",
     CollectsPinnedBlobs: "registry::gc::decision::tests::deletes_only_files_without_reason_to_keep",
     IgnoresReceiptsAfterRestart: "registry::gc::passes::tests::pins_all_files_after_restart",
     // A node may drop its replica although too few others remain.

@@ -9,6 +9,7 @@ mod outages;
 mod repair;
 pub mod replicas;
 mod residency;
+mod retags;
 mod scrub;
 mod shares;
 mod slow_link;

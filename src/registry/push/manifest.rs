@@ -1,5 +1,5 @@
 //! Commits a pushed or cached manifest to the log, once enough regions have issued receipts for
-//! every blob that it references (D3).
+//! every blob that it references (D3). `retag.rs` has the exception for a stored manifest.
 //!
 //! A link is a repository's permission to read a blob. The policy `sparse=allow` accepts a manifest
 //! whose blobs are absent.
@@ -19,7 +19,7 @@ use crate::registry::error::Error;
 use crate::registry::links::lookup::LOOKUP_RETRY_INTERVAL;
 use crate::registry::links::table::Links;
 use crate::registry::local::node::LocalNode;
-use crate::registry::push::receipts::{Ack, UnderReplicated, Wait};
+use crate::registry::push::receipts::{Ack, PushReceipts, UnderReplicated, Wait};
 use crate::registry::push::replicator::Replicator;
 use crate::registry::types::{ManifestPut, PutManifest};
 use crate::util::budget::Budget;
@@ -75,6 +75,24 @@ impl PutManifest {
         }
         Ok((actual, manifest))
     }
+}
+
+/// A validated push that still lacks its receipts.
+pub(super) struct PreparedPush {
+    pub name: RepositoryName,
+    pub digest: Digest,
+    /// The blobs that need receipts.
+    pub present: Vec<Descriptor>,
+    /// The log index at which the repository was allowed to read the blobs.
+    pub index: u64,
+    pub command: pb::PutManifest,
+}
+
+/// A push that may be acknowledged.
+pub(super) struct Committed {
+    pub index: u64,
+    /// Set if too few regions can store the blobs and the policy accepts the push anyway.
+    pub under_replicated: Option<UnderReplicated>,
 }
 
 /// Commits manifests to the replicated state.
@@ -280,7 +298,7 @@ impl ManifestWriter {
             size: blob.size,
         };
         let digest_of = |blob: &Descriptor| blob.digest.to_string();
-        let mut command = pb::PutManifest {
+        let command = pb::PutManifest {
             repository: name.to_string(),
             digest: digest.to_string(),
             media_type: manifest.media_type.clone(),
@@ -299,15 +317,54 @@ impl ManifestWriter {
             pushed_at_ms: self.node.metadata.wall_ms(),
             absent: absent.iter().map(digest_of).collect(),
             again: is_recommit,
-            // Set below if the push is accepted with fewer replicas than the policy requires.
+            // Set later if the push is accepted with fewer replicas than the policy requires.
             unmet: false,
             fetched: is_fetched,
             import: actor.import,
             internal: actor.is_internal,
+            retag: false,
         };
         let ack = if is_fetched { actor.ack } else { Ack::Policy };
         self.links.unfinished.record_activity(&name);
-        let is_pull = is_fetched && !is_recommit;
+        let mut push = PreparedPush {
+            name,
+            digest,
+            present,
+            index,
+            command,
+        };
+        let mut retagged = None;
+        if !is_fetched && !is_recommit {
+            retagged = Box::pin(self.retag(&push, &mut budget)).await?;
+        }
+        let committed = match retagged {
+            Some(committed) => committed,
+            None => self.gather_and_commit(&mut push, ack, budget).await?,
+        };
+        for blob in &push.present {
+            self.links.unfinished.remove(&blob.digest);
+        }
+        let under_replicated = committed.under_replicated.as_ref();
+        let warning = under_replicated.map(UnderReplicated::warning);
+        let nearly_full = self.node.view().quota_warning(&push.name)?;
+        Ok(ManifestPut {
+            digest: push.digest,
+            subject,
+            tags,
+            index: committed.index,
+            warnings: warning.into_iter().chain(nearly_full).collect(),
+        })
+    }
+
+    /// Collects the receipts of a push, and then commits it with them.
+    async fn gather_and_commit(
+        &self,
+        push: &mut PreparedPush,
+        ack: Ack,
+        mut budget: Budget,
+    ) -> Result<Committed, Error> {
+        let is_recommit = push.command.again;
+        let is_pull = push.command.fetched && !is_recommit;
         loop {
             let wait = if is_pull {
                 Wait::Within(Budget::new(CACHE_RECEIPT_TIMEOUT))
@@ -316,66 +373,69 @@ impl ManifestWriter {
             } else {
                 Wait::WhileProgressing(&mut budget)
             };
+            let (known, blobs) = (PushReceipts::default(), &push.present);
             let gather = self
                 .replicator
-                .gather_receipts(&name, &present, index, ack, wait);
-            let gathered = match gather.await {
-                Err(error) if error.is_unavailable() && is_pull && !present.is_empty() => {
-                    command.absent.extend(present.iter().map(digest_of));
-                    present.clear();
+                .gather_receipts(known, &push.name, blobs, push.index, ack, wait);
+            let gathered = gather.await;
+            let mut gathered = match gathered {
+                Err(error) if error.is_unavailable() && is_pull && !push.present.is_empty() => {
+                    let absent = push.present.drain(..).map(|blob| blob.digest.to_string());
+                    push.command.absent.extend(absent);
                     continue;
                 }
                 gathered => gathered?,
             };
-            command.unmet = gathered.under_replicated.is_some();
-            let warnings = gathered
-                .under_replicated
-                .as_ref()
-                .map(UnderReplicated::warning);
-            command.receipts = gathered.into_receipts();
-            let (node, put) = (self.node.clone(), Body::PutManifest(command.clone()));
-            let commit = async move { node.metadata.commit(put, budget).await };
-            match self.node.tasks.run_to_completion(commit).await {
-                Ok(index) => {
-                    present
-                        .iter()
-                        .for_each(|blob| self.links.unfinished.remove(&blob.digest));
-                    let nearly_full = self.node.view().quota_warning(&name)?;
-                    return Ok(ManifestPut {
-                        digest,
-                        subject,
-                        tags,
-                        index,
-                        warnings: warnings.into_iter().chain(nearly_full).collect(),
-                    });
-                }
-                // The `sparse` policy changed after the check above.
-                Err(WriteError::Refused(refusal, _))
-                    if refusal.reason() == pb::Reason::BlobsAbsent =>
-                {
-                    let absent = absent.into_iter().map(|blob| blob.digest);
-                    return Err(Error::ReferencesUnknown(absent.collect()));
-                }
-                Err(WriteError::Refused(refusal, _))
-                    if refusal.reason() == pb::Reason::Quota && !is_fetched =>
-                {
-                    return Err(Error::Denied(
-                        refusal.message + &self.node.view().untagged_hint(&name)?,
-                    ));
-                }
-                Err(WriteError::Refused(refusal, _)) => return Err(refusal.into()),
-                Err(WriteError::Failed(error)) => return Err(error.into()),
-                Err(WriteError::NotApplied(Some(Outcome::NeedReceipts(_))))
-                    if !budget.is_spent() =>
-                {
-                    tracing::info!(%digest, "replica receipts expired before the push was committed; renewing them");
-                }
-                Err(WriteError::NotApplied(_)) => {
-                    return Err(Error::WaitedForPeer(
-                        "outcome unknown: the push may still take effect".to_owned(),
-                    ));
-                }
+            let under_replicated = gathered.under_replicated.take();
+            let command = pb::PutManifest {
+                unmet: under_replicated.is_some(),
+                receipts: gathered.into_receipts(),
+                ..push.command.clone()
+            };
+            if let Some(index) = self.commit(&push.name, command, budget).await? {
+                return Ok(Committed {
+                    index,
+                    under_replicated,
+                });
             }
+        }
+    }
+
+    /// Commits a push and returns its log index. Returns `None` if it needs new receipts, and the
+    /// budget allows another attempt. The commit continues even if the caller is canceled.
+    pub(super) async fn commit(
+        &self,
+        name: &RepositoryName,
+        command: pb::PutManifest,
+        budget: Budget,
+    ) -> Result<Option<u64>, Error> {
+        let (digest, absent) = (command.digest.clone(), command.absent.clone());
+        let is_fetched = command.fetched;
+        let (node, put) = (self.node.clone(), Body::PutManifest(command));
+        let commit = async move { node.metadata.commit(put, budget).await };
+        match self.node.tasks.run_to_completion(commit).await {
+            Ok(index) => Ok(Some(index)),
+            // The `sparse` policy has changed since the blobs were checked.
+            Err(WriteError::Refused(refusal, _)) if refusal.reason() == pb::Reason::BlobsAbsent => {
+                let absent = absent.iter().filter_map(|digest| digest.parse().ok());
+                Err(Error::ReferencesUnknown(absent.collect()))
+            }
+            Err(WriteError::Refused(refusal, _))
+                if refusal.reason() == pb::Reason::Quota && !is_fetched =>
+            {
+                Err(Error::Denied(
+                    refusal.message + &self.node.view().untagged_hint(name)?,
+                ))
+            }
+            Err(WriteError::Refused(refusal, _)) => Err(refusal.into()),
+            Err(WriteError::Failed(error)) => Err(error.into()),
+            Err(WriteError::NotApplied(Some(Outcome::NeedReceipts(_)))) if !budget.is_spent() => {
+                tracing::info!(%digest, "replica receipts expired before the push was committed; renewing them");
+                Ok(None)
+            }
+            Err(WriteError::NotApplied(_)) => Err(Error::WaitedForPeer(
+                "outcome unknown: the push may still take effect".to_owned(),
+            )),
         }
     }
 }

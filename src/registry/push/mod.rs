@@ -12,6 +12,7 @@ pub(super) mod receipts;
 mod receivers;
 pub(super) mod replicator;
 mod requests;
+mod retag;
 mod sender;
 mod shortfall;
 pub(super) mod transfer;

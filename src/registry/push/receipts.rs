@@ -1,4 +1,4 @@
-//! Collects receipts from enough regions before a manifest is proposed (D3).
+//! Collects receipts from enough regions before a push is acknowledged (D3).
 //!
 //! Blobs that lack receipts are sent to further regions.
 //!
@@ -72,7 +72,7 @@ impl Wait<'_> {
 }
 
 /// The receipts for the blobs of one push.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct PushReceipts {
     by_blob: BTreeMap<Digest, BTreeMap<NodeId, Receipt>>,
     /// Set if too few regions can store the blobs and the policy accepts the push anyway.
@@ -80,6 +80,7 @@ pub(super) struct PushReceipts {
 }
 
 /// The replica count of a push's least replicated blob, and the required count.
+#[derive(Clone)]
 pub(super) struct UnderReplicated {
     pub regions: usize,
     pub needed: usize,
@@ -204,20 +205,29 @@ impl Replicator {
         }
     }
 
-    /// Collects receipts until every blob has them from `ack` regions: from this node, from peers
+    /// Returns this node's receipts. Leaves out the blobs that it lacks or cannot confirm promptly.
+    pub(super) async fn own_receipts(&self, blobs: &[Descriptor]) -> io::Result<PushReceipts> {
+        let digests = blobs.iter().map(|blob| blob.digest.clone()).collect();
+        let mut receipts = PushReceipts::default();
+        self.add_own_receipts(digests, CONFIRM_TIMEOUTS.delay(1), &mut receipts)
+            .await?;
+        Ok(receipts)
+    }
+
+    /// Adds to `receipts` until every blob has them from `ack` regions: from this node, from peers
     /// that have the blob, and from regions that it is sent to now. Under `on-unmet=accept`, the
     /// reachable regions suffice. Fails with a temporary error when the wait is over.
     ///
     /// `index` is the log index at which the repository was allowed to read the blobs.
     pub(super) async fn gather_receipts(
         self: &Arc<Self>,
+        mut receipts: PushReceipts,
         repository: &RepositoryName,
         blobs: &[Descriptor],
         index: u64,
         ack: Ack,
         mut wait: Wait<'_>,
     ) -> Result<PushReceipts, Error> {
-        let mut receipts = PushReceipts::default();
         let mut shortfall = Shortfall::new(self, repository, index);
         let (mut waiting, mut round, mut checked_at) = (None, 0, Instant::now());
         loop {

@@ -37,6 +37,7 @@ pub use hash::StateHash;
 pub(crate) use images::tags::immutable_tag_refusal;
 pub(crate) use images::tags::{MAX_FORGOTTEN_TAGS, is_precondition_met};
 pub(crate) use integrations::transfers::MAX_TRANSFER_NAME_BYTES;
+pub(crate) use placement::retags::Retag;
 pub use version::COMMAND_VERSION;
 
 #[cfg(test)]

@@ -113,6 +113,9 @@ pub(crate) const VERSION_WITH_ARBITER: u32 = 19;
 /// A voter that is down does not prevent the maintenance of a learner.
 pub(crate) const VERSION_WITH_LEARNER_MAINTENANCE: u32 = 19;
 
+/// A push of a stored manifest can be committed before the peers have issued their receipts.
+pub(crate) const VERSION_WITH_RETAGS: u32 = 19;
+
 /// Every command is protobuf. Before, some are [JSON](crate::state::machine::json_commands).
 pub(crate) const VERSION_WITH_PROTOBUF_COMMANDS: u32 = 19;
 
@@ -179,6 +182,7 @@ fn has_default_login(put: &pb::PutUpstream) -> bool {
 pub fn of_command(body: &Body) -> u32 {
     match body {
         Body::RaiseVersion(raise) => raise.to,
+        Body::PutManifest(put) if put.retag => VERSION_WITH_RETAGS,
         body if sets_groups_separator(body) => VERSION_WITH_SAFE_DEFAULTS,
         body if sets_all_copies(body) => VERSION_WITH_SAFE_DEFAULTS,
         Body::RecordFailureDomain(_) => VERSION_WITH_SAFE_DEFAULTS,

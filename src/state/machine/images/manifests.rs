@@ -1,7 +1,8 @@
 //! Applies a push: stores its manifest, tags, referrers, blob references and links atomically.
 //!
 //! A push carries *receipts*: each is a node's promise that it has stored a blob durably. Every
-//! blob needs receipts from enough regions, and their issuers are recorded as its *holders*.
+//! blob needs receipts from enough regions, and their issuers are recorded as its *holders*. A
+//! *retag*, which pushes a stored manifest again, needs only one (see `placement/retags.rs`).
 //! *Provenance*, recorded from cluster version 13 on, says whether an item was pushed, imported or
 //! cached. `PutManifest::fetched` marks a manifest that the cache fetched from an upstream
 //! registry.
@@ -23,6 +24,7 @@ use crate::state::machine::images::links::{RepositoryManifest, set_demand};
 use crate::state::machine::images::provenance::Provenance;
 use crate::state::machine::images::tags::{immutable_tag_refusal, is_precondition_met};
 use crate::state::machine::images::usage::NewContent;
+use crate::state::machine::placement::retags::Retag;
 use crate::state::machine::refusal::{self, Refusal, invalid};
 use crate::state::machine::version::{VERSION_WITH_FROZEN_CACHED_TAGS, VERSION_WITH_PROVENANCE};
 
@@ -134,7 +136,7 @@ impl Apply<'_> {
             return Err(refusal::manifest_too_large().into());
         }
         let repo_manifest = keys::repository_manifest(push.repository.as_str(), &push.digest);
-        // `again` repeats a push only to link blobs that arrived after the manifest.
+        // `again` repeats a push only to link late blobs, or to record the replicas of a retag.
         if put.again && !self.tx.has(&repo_manifest)? {
             return Err(refusal::deleted_manifest(&push.digest).into());
         }
@@ -193,6 +195,13 @@ impl Apply<'_> {
         } else {
             validator.required_regions()
         };
+        let is_retag = put.retag
+            && self.may_apply_retag(&Retag {
+                repository: &push.repository,
+                manifest: &push.digest,
+                blobs: &push.blobs,
+                receipts: &put.receipts,
+            })?;
         let mut is_under_replicated = false;
         let mut holders = BTreeMap::new();
         let mut need_receipts = Vec::new();
@@ -202,10 +211,10 @@ impl Apply<'_> {
             }
             let text = digest.to_string();
             let (nodes, regions) = validator.holders(&text, *size, &put.receipts);
-            if regions < min_regions {
+            if !is_retag && regions < min_regions {
                 need_receipts.push(text);
             }
-            is_under_replicated |= regions < validator.required_regions();
+            is_under_replicated |= !is_retag && regions < validator.required_regions();
             holders.insert(digest.clone(), nodes);
         }
         if !need_receipts.is_empty() {

@@ -3,4 +3,5 @@
 pub(crate) mod placements;
 pub(super) mod policies;
 pub(super) mod replicas;
+pub(super) mod retags;
 pub(super) mod under_replicated;

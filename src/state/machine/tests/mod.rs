@@ -48,6 +48,7 @@ mod replication_rules;
 mod repositories;
 mod requests;
 mod residency;
+mod retags;
 mod salvage;
 mod scan_results;
 mod search;
