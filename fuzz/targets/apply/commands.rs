@@ -128,6 +128,8 @@ fn put(u: &mut Unstructured) -> Result<pb::PutManifest> {
         absent,
         again: u.ratio(1, 8)?,
         unmet: u.ratio(1, 4)?,
+        // Takes no input, so that the corpus keeps its meaning.
+        retag: m % 2 == 1,
         import: u.ratio(1, 8)?.then(pb::Import::default),
         internal: m == 103 && u.ratio(1, 4)?,
         precondition: if u.ratio(1, 4)? {
