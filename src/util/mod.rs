@@ -3,6 +3,7 @@
 pub(crate) mod atomic_file;
 pub(crate) mod backoff;
 pub mod budget;
+pub(crate) mod bulk;
 pub(crate) mod cache;
 pub mod clock;
 #[cfg(test)]
