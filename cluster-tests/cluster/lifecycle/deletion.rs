@@ -5,7 +5,7 @@ use serde_json::json;
 
 use crate::harness::client::{IMAGE_MEDIA_TYPE, Image, sha256};
 use crate::harness::cluster::Cluster;
-use crate::harness::commands::output_text;
+use crate::harness::commands::{output_text, run_line};
 use crate::operations::queries::{INDEX, push, roadstead, run_failing, run_json};
 
 #[tokio::test(flavor = "multi_thread")]
@@ -61,6 +61,16 @@ async fn delete_previews_and_removes_unreferenced_manifests() {
     assert_eq!(deleted["tags"], json!(["v2"]));
     let remaining = run_json(&cluster, 0, &["repo", "list"]);
     assert_eq!(remaining["repositories"], json!([]));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_deletion_without_a_prompt_lists_its_items() {
+    let cluster = Cluster::start(1).await;
+    let image = push(&cluster.client(0), "app", "v1").await;
+    let printed = run_line(&cluster, "repo delete app --yes", true);
+    let listed = printed.find(&image.digest.to_string());
+    let summary = printed.find("deleted: 1 tag(s), 1 manifest(s)");
+    assert!(listed.is_some() && listed < summary, "{printed}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

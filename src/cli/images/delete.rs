@@ -18,6 +18,17 @@ use crate::model::oci::RepositoryName;
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(40);
 /// Deleting a large repository takes many log entries.
 const DELETION_TIMEOUT: Duration = Duration::from_secs(1800);
+/// The error code of a request for which the caller lacks a permission.
+const DENIED: &str = "DENIED";
+
+/// The purpose of a deletion request.
+enum Step {
+    Preview,
+    /// Executes the previewed plan that has this fingerprint.
+    ExecutePreview(String),
+    /// Deletes without a preview, so that the server makes only one plan.
+    Execute,
+}
 
 #[derive(Debug, clap::Args)]
 pub struct DeleteArgs {
@@ -30,25 +41,32 @@ pub struct DeleteArgs {
 }
 
 /// Previews the deletion of `name`, which is an image or a repository, and executes it once the
-/// user has confirmed it.
+/// user has confirmed it. With `--yes`, deletes immediately and lists the items afterward.
 pub async fn run(
     client: &Client,
     name: &str,
     args: &DeleteArgs,
     format: Format,
 ) -> Result<(), Failure> {
-    let preview = request(client, name, None).await?;
+    let executor = client.clone().with_timeout(DELETION_TIMEOUT);
+    let show_result = |report: &WithUsers<DeleteReport>| {
+        format.show(report, |report| render_result(name, &report.response))
+    };
+    if args.yes {
+        let report = request(&executor, name, Step::Execute).await?;
+        show_preview(&report, format)?;
+        return show_result(&report);
+    }
+    let preview = request(client, name, Step::Preview).await?;
     show_preview(&preview, format)?;
     if args.dry_run {
         return format.show(&preview, |_| "dry run: nothing was deleted\n".to_owned());
     }
-    if !output::confirm(client.cluster(), "Delete these items?", args.yes)? {
+    if !output::confirm(client.cluster(), "Delete these items?", false)? {
         return Ok(());
     }
-    let client = client.clone().with_timeout(DELETION_TIMEOUT);
-    // `plan` identifies the previewed deletion.
-    let report = request(&client, name, Some(preview.response.plan)).await?;
-    format.show(&report, |report| render_result(name, &report.response))
+    let step = Step::ExecutePreview(preview.response.plan);
+    show_result(&request(&executor, name, step).await?)
 }
 
 /// Shows what a deletion removes, whether that is permanent, and which clusters use it.
@@ -83,7 +101,7 @@ pub async fn give_up(client: Client, args: &DeleteArgs, format: Format) -> Resul
         output::print(&format!("incomplete images:\n{images}\n"))?;
     }
     for name in listed.incomplete_images.keys() {
-        match request(client, name, None).await {
+        match request(client, name, Step::Preview).await {
             Ok(preview) => show_preview(&preview, format)?,
             Err(failure) if format == Format::Table => {
                 output::print(&format!(
@@ -109,15 +127,7 @@ pub async fn give_up(client: Client, args: &DeleteArgs, format: Format) -> Resul
             .keys()
             .filter(|name| listed.incomplete_images.contains_key(*name))
         {
-            let delete = async {
-                request(
-                    client,
-                    name,
-                    Some(request(client, name, None).await?.response.plan),
-                )
-                .await
-            };
-            match delete.await {
+            match request(client, name, Step::Execute).await {
                 Ok(report) => {
                     has_deleted = true;
                     if format == Format::Table {
@@ -159,22 +169,31 @@ pub fn warn_if_in_use<T>(items: &WithUsers<T>, consequence: &str) {
     }
 }
 
-/// Executes the previewed `plan`, or requests a preview if there is none.
+/// Sends one request for the deletion of `name`.
 async fn request(
     client: &Client,
     name: &str,
-    plan: Option<String>,
+    step: Step,
 ) -> Result<WithUsers<DeleteReport>, Failure> {
-    let (name, dry_run) = (name.to_owned(), plan.is_none());
+    let (dry_run, plan) = match step {
+        Step::Preview => (true, None),
+        Step::ExecutePreview(plan) => (false, Some(plan)),
+        Step::Execute => (false, None),
+    };
+    let is_previewed = plan.is_some();
     let body = DeleteRequest {
-        name,
+        name: name.to_owned(),
         dry_run,
         plan,
     };
     client.send(DeleteImages { body }).await.map_err(|failure| {
-        let is_protected = failure.api_code() == Some(DELETION_REFUSED);
+        let is_denied = match failure.api_code() {
+            Some(DELETION_REFUSED) => true,
+            Some(DENIED) => !dry_run,
+            _ => is_previewed,
+        };
         // Exit code 1 for a denied deletion is part of the compatibility promise.
-        if failure.is_refused() && (!dry_run || is_protected) {
+        if failure.is_refused() && is_denied {
             let error = failure.body().error;
             Failure::other(error.message, error.next)
         } else {
