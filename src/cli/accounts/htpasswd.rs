@@ -3,6 +3,7 @@
 //! The bcrypt hashes are imported unchanged, so users keep their passwords.
 
 use std::collections::HashMap;
+use std::convert::Infallible;
 use std::path::Path;
 
 use crate::api::endpoints::{CreateAccount, ListAccounts};
@@ -12,6 +13,7 @@ use crate::cli::accounts::arguments::NewAccountArgs;
 use crate::cli::accounts::session::{Session, new_account, path_segment};
 use crate::cli::{input, output};
 use crate::client::Failure;
+use crate::util::bulk::run_steps;
 
 /// One entry of the `htpasswd` file.
 #[derive(Debug, PartialEq, Eq, serde::Serialize)]
@@ -93,6 +95,7 @@ pub async fn import(
         ));
     }
     let existing = session.send(ListAccounts {}).await?;
+    let mut steps = Vec::new();
     for user in users.iter_mut().filter(|user| user.state == STATUS_NEW) {
         let mut accounts = existing.accounts.iter();
         if accounts.any(|it| it.name == user.name) {
@@ -103,12 +106,16 @@ pub async fn import(
                 ..NewAccount::default()
             };
             let body = new_account("user", account_args.clone(), rest);
-            user.state = match create_user(session, &user.name, body).await {
-                Ok(()) => "imported with the existing password".to_owned(),
-                Err(failure) => format!("skipped: {}", failure.body().error.message),
-            };
+            steps.push((1, async move {
+                user.state = match create_user(session, &user.name, body).await {
+                    Ok(()) => "imported with the existing password".to_owned(),
+                    Err(failure) => format!("skipped: {}", failure.body().error.message),
+                };
+                Ok::<_, Infallible>(())
+            }));
         }
     }
+    run_steps(steps).await;
     session.show_with(&users, |users| {
         let row = |user: &HtpasswdEntry| vec![user.name.clone(), user.state.clone()];
         output::table(&["NAME", "STATE"], users.iter().map(row).collect())
