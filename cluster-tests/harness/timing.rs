@@ -13,7 +13,7 @@ const PRODUCTION_TIMERS: &[&str] = &[
     // Needs nodes that report no test override.
     "access::clocks::",
 ];
-/// A follower then campaigns after 6.5 s of silence, and a heartbeat may take 600 ms. A push still
+/// A follower then campaigns after 3.5 s of silence, and a heartbeat may take 600 ms. A push still
 /// outlasts an election.
 const SLOW_ELECTIONS: (&str, &str) = ("ROADSTEAD_TEST__ELECTION_TIMEOUT", "3000");
 const DEADLINE_FACTOR: u32 = 3;

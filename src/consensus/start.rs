@@ -36,6 +36,7 @@ use crate::consensus::node::{LogState, Raft, RaftNode};
 use crate::consensus::raft::append_limit::MAX_APPEND_ENTRIES;
 use crate::consensus::raft::append_order::AppendOrder;
 use crate::consensus::raft::arbiter_link::ArbiterLink;
+use crate::consensus::raft::campaign::campaign_after_silence;
 use crate::consensus::raft::compaction::Compactor;
 use crate::consensus::raft::network::Network;
 use crate::consensus::raft::server::RaftServer;
@@ -262,6 +263,9 @@ impl Metadata {
             (node.tuning.tick_interval, (node.clone(), reads.clone()));
         restarting("raft-watch").run(node_and_reads.clone(), |(node, reads)| {
             watch_raft(node, reads)
+        });
+        restarting("campaign").run((node.clone(), leader.clone()), |(node, leader)| {
+            campaign_after_silence(node, leader)
         });
         restarting("follower-tracking").run(leader.clone(), Leader::track_followers);
         restarting("log-time").every(tick_interval, proposer.clone(), |proposer| {

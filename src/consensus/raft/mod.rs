@@ -4,6 +4,9 @@
 pub(super) mod append_limit;
 pub(super) mod append_order;
 pub(super) mod arbiter_link;
+pub(super) mod campaign;
+#[cfg(test)]
+mod campaign_tests;
 pub(super) mod committed;
 pub(super) mod compaction;
 pub(super) mod core_state;

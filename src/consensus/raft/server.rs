@@ -13,6 +13,7 @@ use tonic::Status;
 use crate::consensus::leader::leadership::{APPLIED_POLL_TIMEOUT, Leader};
 use crate::consensus::node::RaftNode;
 use crate::consensus::raft::append_order::AppendOrder;
+use crate::consensus::raft::campaign::wait_for_expiring_lease;
 use crate::consensus::raft::early_commit::commit_offered;
 use crate::consensus::raft::log_matching;
 use crate::consensus::raft::types::{
@@ -137,6 +138,7 @@ impl RaftServer {
             });
         }
         let response = if is_pre_vote {
+            wait_for_expiring_lease(&self.node).await;
             self.node.raft.pre_vote(vote_request).await
         } else {
             self.node.raft.vote(vote_request).await

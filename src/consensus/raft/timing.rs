@@ -1,8 +1,8 @@
 //! Raft timing profiles, and the choice of a profile for a given round-trip time.
 //!
-//! A node withholds its vote for `VOTE_HOLD` after it last heard from a leader, and no profile
-//! starts an election sooner. Each allows for several round trips at the longest round-trip time
-//! that it supports.
+//! Each profile allows for several round trips at the longest round-trip time that it supports. The
+//! maximum election timeout is also openraft's leader lease, so it sets the silence that causes an
+//! election. `campaign.rs` starts the first attempt, and the election timeout spaces further ones.
 
 use std::fmt;
 use std::str::FromStr;
@@ -133,7 +133,7 @@ mod tests {
             let (timing, round_trip) = (profile.timing(), profile.max_round_trip());
             assert!(timing.heartbeat >= round_trip * 2, "{profile}");
             assert!(timing.election_min >= round_trip * 10, "{profile}");
-            // A voter trusts its leader for the maximum timeout, and campaigns one timeout later.
+            // openraft's own timer, which adds a timeout to the lease, must not end within the hold.
             let campaigns_at = timing.election_max + timing.election_min;
             assert!(campaigns_at >= VOTE_HOLD + timing.heartbeat, "{profile}");
         }

@@ -1,0 +1,150 @@
+//! Starts a follower's campaign as soon as it can succeed.
+//!
+//! openraft waits for its leader lease, and then for a whole election timeout. The second wait does
+//! not keep a leader in office, because a leader stops sending once its own lease has expired. This
+//! module therefore starts one pre-vote when the lease and the vote hold have ended. If that fails,
+//! openraft's timer repeats it.
+//!
+//! The timing affects only availability. Voters check the lease, the hold and the log as usual.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use openraft::RaftState;
+use openraft::async_runtime::Instant as _;
+
+use crate::consensus::arbiter::member::voter_nodes;
+use crate::consensus::leader::leadership::Leader;
+use crate::consensus::lease::inherited::VOTE_HOLD;
+use crate::consensus::node::RaftNode;
+use crate::consensus::raft::core_state::inspect;
+use crate::consensus::raft::types::TypeConfig;
+use crate::model::topology::NodeId;
+
+/// How often a node without a leader checks for one. Shorter than [`VOTE_HOLD`], so that it notices
+/// a leader before a campaign against that leader is due.
+const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// openraft's lease includes its last instant.
+const EXPIRY_MARGIN: Duration = Duration::from_millis(1);
+/// The longest time that a pre-vote request waits for the end of this node's leader lease.
+const MAX_LEASE_WAIT: Duration = Duration::from_secs(1);
+
+/// A voter that could replace the leader. The greatest campaigns first.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct Contender {
+    /// A witness would only transfer the leadership, which pauses writes again.
+    stores_blobs: bool,
+    /// Within a term, the candidate with the higher ID wins. A lower one that campaigns later cannot depose it.
+    id: NodeId,
+}
+
+/// Returns how many heartbeat intervals `own` leaves to the `others` before it campaigns.
+fn turn(own: Contender, others: &[Contender]) -> u32 {
+    // Two contenders cannot split the vote, and only the one with the longer log can win.
+    if others.len() == 1 && own.stores_blobs {
+        return 0;
+    }
+    let ahead = others.iter().filter(|other| **other > own).count();
+    u32::try_from(ahead).unwrap_or(u32::MAX)
+}
+
+/// Returns how long after its last contact with the leader openraft refuses every pre-vote.
+fn leader_lease(node: &RaftNode) -> Duration {
+    Duration::from_millis(node.raft.config().election_timeout_max) + EXPIRY_MARGIN
+}
+
+/// Returns how long the leader must be silent before this node campaigns against the other `voters`.
+fn max_silence(node: &RaftNode, voters: &[NodeId]) -> Duration {
+    let view = node.view();
+    let contender = |id: NodeId| Contender {
+        stores_blobs: !view.is_witness(id),
+        id,
+    };
+    let others = Vec::from_iter(voters.iter().copied().map(contender));
+    let heartbeat = Duration::from_millis(node.raft.config().heartbeat_interval);
+    leader_lease(node).max(VOTE_HOLD) + heartbeat * turn(contender(node.id()), &others)
+}
+
+/// Starts a pre-vote once each time that the leader falls silent, until the node stops.
+pub(crate) async fn campaign_after_silence(node: Arc<RaftNode>, leader: Arc<Leader>) {
+    let own_id = node.id();
+    let read = move |state: &RaftState<TypeConfig>| {
+        let leader_id = NodeId(state.vote_ref().leader_id.node_id);
+        let voters = voter_nodes(state.membership_state.effective().membership());
+        let others = Vec::from_iter(voters.filter(|id| *id != own_id && *id != leader_id));
+        Some((state.last_leader_contact()?, others))
+    };
+    let campaign = async {
+        let mut handled_contact = None;
+        // The metrics lag, so they could miss a vote that this node has just granted.
+        while let Some(following) = inspect(&node.raft, read).await {
+            let following = following.filter(|(contact, _)| handled_contact != Some(*contact));
+            let Some((contact, others)) = following else {
+                tokio::time::sleep(POLL_INTERVAL).await;
+                continue;
+            };
+            let vote_delay = leader.inherited_leases().vote_delay(node.clock.now());
+            let delay = max_silence(&node, &others).saturating_sub(contact.elapsed());
+            let delay = delay.max(vote_delay);
+            if !delay.is_zero() {
+                tokio::time::sleep(delay).await;
+                continue;
+            }
+            handled_contact = Some(contact);
+            // A stalled or halted node turns its elections off, which a trigger would override.
+            if node.raft.runtime_config().is_elect_enabled() && !node.is_withdrawn() {
+                // Fails only if Raft has stopped.
+                let _ = node.raft.trigger().elect(true).await;
+            }
+        }
+    };
+    node.stop.run_until_cancelled(campaign).await;
+}
+
+/// Waits for the end of this node's leader lease, if that is near. Voters hear the leader at slightly
+/// different times, and a pre-vote that is refused for arriving early costs an election timeout.
+pub(super) async fn wait_for_expiring_lease(node: &RaftNode) {
+    let Some(contact) = node.raft_metrics().last_leader_contact else {
+        return;
+    };
+    let remaining = leader_lease(node).saturating_sub(contact.elapsed());
+    if !remaining.is_zero() && remaining <= MAX_LEASE_WAIT {
+        tokio::time::sleep(remaining).await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Returns the turn of each contender. The node with ID `witness`, if any, is a witness.
+    fn turns(ids: &[u64], witness: Option<u64>) -> Vec<u32> {
+        let contender = |id: &u64| Contender {
+            stores_blobs: witness != Some(*id),
+            id: NodeId(*id),
+        };
+        let turn_of = |own: &u64| {
+            let others = ids.iter().filter(|id| *id != own).map(contender);
+            turn(contender(own), &Vec::from_iter(others))
+        };
+        ids.iter().map(turn_of).collect()
+    }
+
+    #[test]
+    fn one_or_two_contenders_campaign_immediately() {
+        assert_eq!(turns(&[1], None), [0]);
+        assert_eq!(turns(&[1], Some(1)), [0]);
+        assert_eq!(turns(&[1, 2], None), [0, 0]);
+    }
+
+    #[test]
+    fn more_contenders_take_turns_from_the_highest_id() {
+        assert_eq!(turns(&[1, 2, 3, 4], None), [3, 2, 1, 0]);
+    }
+
+    #[test]
+    fn a_witness_campaigns_last() {
+        assert_eq!(turns(&[1, 2], Some(2)), [0, 1]);
+        assert_eq!(turns(&[1, 2, 3], Some(3)), [1, 0, 2]);
+    }
+}
