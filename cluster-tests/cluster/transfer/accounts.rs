@@ -13,7 +13,8 @@ async fn imported_users_keep_their_passwords() {
     let file = dir.path().join("htpasswd");
     // htpasswd -nbB ann "a secret of hers"
     let ann = "ann:$2y$05$abcdefghijklmnopqrstuu/W4Y5EQ82gPkJzZAmO6/WVhJJXfdi5q";
-    std::fs::write(&file, format!("{ann}\r\nbob:$apr1$x$y\r\n")).unwrap();
+    let cat = ann.replacen("ann", "cat", 1);
+    std::fs::write(&file, format!("{ann}\r\nbob:$apr1$x$y\r\n{cat}\r\n")).unwrap();
     let file = file.display().to_string();
     let user = format!("admin:{ADMIN_PASSWORD}");
     let import = |extra_args: &[&str]| {
@@ -27,10 +28,8 @@ async fn imported_users_keep_their_passwords() {
     };
     assert!(import(&["--dry-run"]).contains("ann   new"));
     let output = import(&[]);
-    assert!(
-        output.contains("ann   imported") && output.contains("bob   skipped"),
-        "{output}"
-    );
+    let rows = ["ann   imported", "bob   skipped", "cat   imported"].map(|row| output.find(row));
+    assert!(rows[0].is_some() && rows.is_sorted(), "{output}");
     assert!(import(&[]).contains("ann   already exists"));
     let client = cluster.client(1).anonymous();
     let image = Image::small("ours");
