@@ -36,6 +36,10 @@ const BUFFER_BYTES: u32 = 4 << 20;
 /// How long one connection occupies a slow link before the next one gets its turn.
 const TURN: Duration = Duration::from_millis(10);
 
+/// Linux retransmits a lost segment after one round trip and this time.
+const MIN_RETRANSMISSION_TIMEOUT: Duration = Duration::from_millis(200);
+const MAX_RETRANSMISSIONS: u32 = 4;
+
 /// A source and a destination.
 type Pair = (IpAddr, IpAddr);
 
@@ -89,12 +93,28 @@ struct Shape {
     slow: HashMap<Pair, SlowLink>,
     /// Bytes per second for each connection in a direction; 0 is unlimited.
     connection_rates: HashMap<Pair, u64>,
+    /// The probability that a transmission is lost, and the source of those decisions.
+    packet_loss: Option<(f64, fastrand::Rng)>,
+    /// The time until which the links of a node deliver nothing.
+    stalls: HashMap<IpAddr, Instant>,
 }
 
 impl Shape {
     fn round_trip_of(&self, (from, to): Pair) -> Duration {
         let distant = self.distant.get(&from).max(self.distant.get(&to));
         distant.copied().unwrap_or(self.round_trip)
+    }
+
+    /// Returns the time that the next chunk takes to arrive. Each loss doubles the retransmission timeout.
+    fn next_delay(&mut self, direction: Pair) -> Duration {
+        let round_trip = self.round_trip_of(direction);
+        let mut delay = round_trip / 2;
+        if let Some((probability, rng)) = &mut self.packet_loss {
+            for loss in (0..MAX_RETRANSMISSIONS).take_while(|_| rng.f64() < *probability) {
+                delay += (round_trip + MIN_RETRANSMISSION_TIMEOUT) * 2_u32.pow(loss);
+            }
+        }
+        delay
     }
 }
 
@@ -212,6 +232,24 @@ impl Links {
     #[allow(dead_code, reason = "the bench uses it")]
     pub fn set_distance(&self, node: IpAddr, round_trip: Duration) {
         self.shape().distant.insert(node, round_trip);
+    }
+
+    /// Makes all links lose each transmission with the given probability. As with TCP, the data arrives
+    /// after its retransmission, and delays the rest of its connection.
+    #[allow(dead_code, reason = "the bench uses it")]
+    pub fn lose_packets(&self, probability: f64) {
+        self.shape().packet_loss = Some((probability, fastrand::Rng::with_seed(1)));
+    }
+
+    /// Holds the data from and to `node` for `duration`. Its connections survive, unlike in a partition.
+    #[allow(dead_code, reason = "the bench uses it")]
+    pub fn stall(&self, node: IpAddr, duration: Duration) {
+        self.shape().stalls.insert(node, Instant::now() + duration);
+    }
+
+    fn end_of_stall(&self, (from, to): Pair) -> Option<Instant> {
+        let shape = self.shape();
+        shape.stalls.get(&from).max(shape.stalls.get(&to)).copied()
     }
 
     /// Silently drops all further data of the open HTTP/1.1 connections, like a NAT that has lost the
@@ -370,7 +408,7 @@ impl Links {
                 while !chunk.is_empty() {
                     let (bytes, sent_at) = self.reserve_turn(flow.direction, chunk.len());
                     wait_until(sent_at).await;
-                    let arrival = Instant::now() + self.shape().round_trip_of(flow.direction) / 2;
+                    let arrival = Instant::now() + self.shape().next_delay(flow.direction);
                     let _ = send.send((arrival, chunk.split_to(bytes), Arc::clone(&permit)));
                 }
             }
@@ -378,6 +416,7 @@ impl Links {
         let deliver = async {
             while let Some((arrival, bytes, _permit)) = in_flight.recv().await {
                 wait_until(Some(arrival)).await;
+                wait_until(self.end_of_stall(flow.direction)).await;
                 let drops_large = |loss: &Loss| loss.large_data.contains(&flow.direction);
                 let is_lost = bytes.len() >= LARGE_READ_BYTES && drops_large(&self.loss.borrow());
                 if is_lost {
