@@ -7,6 +7,7 @@ use reqwest::Method;
 use roadstead::util::clock::wall_ms;
 use serde_json::json;
 
+use crate::harness::admin::{call, expect_ok};
 use crate::harness::client::Image;
 use crate::harness::cluster::{Cluster, ROADSTEAD};
 use crate::harness::images;
@@ -228,4 +229,49 @@ async fn a_signature_tag_expires_and_returns_with_its_untagged_image() {
             .status(),
         200
     );
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_run_over_many_repositories_deletes_every_idle_tag_and_reports_in_order() {
+    let mut cluster = Cluster::start(1).await;
+    let names = Vec::from_iter((0..12).map(|number| format!("team/app{number:02}")));
+    for name in &names {
+        push(&cluster.client(0), name, "idle").await;
+    }
+    let held = push(&cluster.client(0), &names[5], "held").await;
+    restart_on_day(&mut cluster, 100).await;
+    let client = cluster.client(0);
+    let path = format!("/api/v1/holds/{}@{}", names[5], held.digest);
+    let hold = json!({"until_ms": wall_ms() + 200 * 86_400_000});
+    expect_ok(call(&client, Method::PUT, &path, &hold).await);
+    // Each request of the run then collects the pulls, while the others evaluate their tags.
+    set(&cluster, 0, &["set", "team", "keep=*:pulled=90d"]);
+
+    let results = run_json(&cluster, 0, &["retention", "run", "team", "--yes"]);
+    let expected =
+        |name: &String| json!({"repository": name, "tags": ["idle"], "left": [], "manifests": 1});
+    assert_eq!(results, json!(Vec::from_iter(names.iter().map(expected))));
+    client.pull(&names[5], "held", &held).await.unwrap();
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn the_limit_of_an_automatic_run_spans_its_repositories() {
+    let cluster = Cluster::start_with(1, &[("ROADSTEAD_TEST__DAY", "1000")]).await;
+    let client = cluster.client(0);
+    // An automatic run may delete 10 tags under each rule.
+    for (prefix, repositories) in [("few", 10), ("many", 11)] {
+        for number in 0..repositories {
+            push(&client, &format!("{prefix}/app{number}"), "old").await;
+        }
+        push(&client, &format!("{prefix}/app0"), "v1").await;
+        set(&cluster, 0, &["set", prefix, "keep=v*"]);
+    }
+    let tags = |prefix: &str| run_json(&cluster, 0, &["retention", "plan", prefix])["tags"].clone();
+    let timeout = Duration::from_secs(60);
+    eventually("the job has applied both rules", timeout, || async {
+        let jobs = client.json("/api/v1/jobs").await?.to_string();
+        (jobs.contains("many: skipped: too many tags") && tags("few") == 1).then_some(())
+    })
+    .await;
+    assert_eq!(tags("many"), 12);
 }

@@ -18,7 +18,7 @@ use crate::api::types::{
     UntaggedImage,
 };
 use crate::audit::Outcome;
-use crate::jobs::retention::plan::{MAX_PLAN_TAGS, Plan, PlannedTag, Planner, due_tags};
+use crate::jobs::retention::plan::{MAX_PLAN_TAGS, Plan, PlannedTag, Planner};
 use crate::jobs::retention::tags::{RunError, delete_tags};
 use crate::jobs::retention::untagged_period::Clock;
 use crate::jobs::retention::{traffic, untagged};
@@ -89,17 +89,18 @@ fn check_not_paused(api: &Api) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// Rejects a run that cannot proceed, which older cluster versions would skip silently.
+/// Rejects a run that cannot proceed, which older cluster versions would skip silently. Returns the
+/// period for which all pulls are known.
 async fn check_run(
     api: &Api,
     repository: &RepositoryName,
     planned_keep: &str,
     tags: &[Tag],
-) -> Result<(), ApiError> {
+) -> Result<Option<PullCoverage>, ApiError> {
     let view = api.metadata.view();
     let keep = view.policy(&repository.into())?.keep.value;
     if tags.is_empty() {
-        return Ok(());
+        return Ok(None);
     }
     check_not_paused(api)?;
     if keep.as_str() != planned_keep {
@@ -107,9 +108,10 @@ async fn check_run(
         return Err(ApiError::conflict(message, "review the plan again"));
     }
     if tags.iter().any(|tag| keep.depends_on_pulls(tag)) {
-        collect_pulls(api).await?;
+        // The stored period is unavailable whenever a concurrent run has opened another round.
+        return collect_pulls(api).await.map(Some);
     }
-    Ok(())
+    Ok(view.pull_coverage()?)
 }
 
 /// Makes every node report its pulls, and fails if one does not.
@@ -132,15 +134,7 @@ async fn plan(State(api): State<Api>, caller: Caller, path: PathParam) -> ApiRes
     } else {
         None
     };
-    let walk = api.walk(move |view| {
-        Planner {
-            view,
-            now_ms,
-            coverage,
-            proposal: None,
-        }
-        .plan(&target)
-    });
+    let walk = api.walk(move |view| Planner::new(view, now_ms, coverage).plan(&target));
     let planned = walk.await?;
     let plans = planned.ok_or_else(|| {
         let message = format!("there are more than {MAX_PLAN_TAGS} tags under {prefix}");
@@ -185,6 +179,7 @@ async fn plan(State(api): State<Api>, caller: Caller, path: PathParam) -> ApiRes
             tags,
             going: to_delete,
             untagged,
+            allows_concurrent_runs: true,
         })
     });
     Ok(Json(preview.await?))
@@ -268,7 +263,7 @@ async fn run(
     }
     let tag_names: Result<Vec<Tag>, _> = request.tags.iter().map(|tag| tag.tag.parse()).collect();
     let tag_names = tag_names.map_err(invalid)?;
-    check_run(&api, &repository, &request.keep, &tag_names).await?;
+    let coverage = check_run(&api, &repository, &request.keep, &tag_names).await?;
     let due = |tag: &ExpireTag| pb::DueTag {
         tag: tag.tag.clone(),
         index: tag.index,
@@ -277,7 +272,7 @@ async fn run(
     // The plan may have waited at a prompt while the tags that outranked these were deleted.
     let (target, now_ms) = (repository.clone(), caller.now_ms());
     let still_due = api
-        .walk(move |view| due_tags(view, &target, now_ms))
+        .walk(move |view| Planner::new(view, now_ms, coverage).due_tags(&target))
         .await?;
     let requested = request.tags.iter().zip(&tag_names);
     let tags = requested.filter(|(_, name)| still_due.contains(name));
@@ -310,7 +305,9 @@ async fn run(
     let target = repository.clone();
     if !deleted.is_empty()
         && let Some((prefix, run)) = api
-            .walk(move |view| traffic::completed_run(view, &target, now_ms))
+            .walk(move |view| {
+                traffic::completed_run(&Planner::new(view, now_ms, coverage), &target)
+            })
             .await?
         && let Err(error) = traffic::approve(&api.metadata, prefix, request.keep, run).await
     {

@@ -118,6 +118,10 @@ pub struct RetentionPlan {
     /// Up to 100,000 untagged images, ordered by repository.
     #[serde(default)]
     pub untagged: Vec<UntaggedImage>,
+    /// Whether the plan may be executed in several repositories concurrently. Release 0.8.0 omits this field, and
+    /// keeps idle tags if requests overlap.
+    #[serde(default)]
+    pub allows_concurrent_runs: bool,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -5,8 +5,9 @@
 //! deletion. In a plan, `going` counts those tags, and `is_much` means that automatic runs skip
 //! them.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
+use std::sync::Mutex;
 use std::time::Duration;
 
 use crate::api::endpoints::{ExpireUntagged, GetPolicy, PlanRetention, RunRetention};
@@ -18,10 +19,13 @@ use crate::cli::output::Format;
 use crate::cli::{input, output};
 use crate::client::{Client, Failure, Progress};
 use crate::transfer::translate::{render as render_translation, rules as translate};
+use crate::util::bulk::{MAX_ITEMS_IN_FLIGHT, run_steps};
+use crate::util::locks::Locked;
 
 /// Allows for a plan that evaluates every tag under the prefix.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(60);
-const TAGS_PER_REQUEST: usize = 200;
+/// A full request runs alone, so the requests for one repository never overlap.
+const TAGS_PER_REQUEST: usize = MAX_ITEMS_IN_FLIGHT;
 
 #[derive(Debug, clap::Subcommand)]
 pub enum Command {
@@ -91,7 +95,7 @@ pub async fn run(command: Command, client: Client, format: Format) -> Result<(),
                 return Ok(());
             }
             let mut results = apply_plan(&client, &response).await?;
-            results.extend(delete_untagged(&client, &response.untagged).await?);
+            results.extend(delete_untagged(&client, &response).await?);
             format.show(&results, |results| render_results(results, &permanent))
         }
         Command::Translate { file } => {
@@ -111,18 +115,22 @@ async fn repositories_without_recycle_bin(
     client: &Client,
     plan: &RetentionPlan,
 ) -> Result<Vec<String>, Failure> {
-    let mut permanent = Vec::new();
     let with_tags = plan.repositories.iter().map(|it| &it.repository);
-    for repository in
-        BTreeSet::from_iter(with_tags.chain(plan.untagged.iter().map(|it| &it.repository)))
-    {
-        let prefix = repository.clone();
-        let query = PolicyPreviewQuery::default();
-        let policy = client.send(GetPolicy { prefix, query }).await?;
-        let bin = policy.effective.get("bin");
-        if bin.is_some_and(|bin| bin.value == "none") {
-            permanent.push(repository.clone());
-        }
+    let with_images = plan.untagged.iter().map(|it| &it.repository);
+    let mut steps = Vec::new();
+    for repository in BTreeSet::from_iter(with_tags.chain(with_images)) {
+        steps.push((1, async move {
+            let prefix = repository.clone();
+            let query = PolicyPreviewQuery::default();
+            let policy = client.send(GetPolicy { prefix, query }).await?;
+            let bin = policy.effective.get("bin");
+            let is_permanent = bin.is_some_and(|bin| bin.value == "none");
+            Ok::<_, Failure>(is_permanent.then(|| repository.clone()))
+        }));
+    }
+    let mut permanent = Vec::new();
+    for result in run_steps(steps).await {
+        permanent.extend(result?);
     }
     Ok(permanent)
 }
@@ -137,10 +145,24 @@ fn retain_expiring(plan: &mut RetentionPlan) {
         .retain(|repository| !repository.tags.is_empty());
 }
 
+/// Returns how many items a request for `count` deletions counts as in [`run_steps`].
+fn step_items(plan: &RetentionPlan, count: usize) -> usize {
+    match plan.allows_concurrent_runs {
+        true => count,
+        false => MAX_ITEMS_IN_FLIGHT,
+    }
+}
+
 /// Deletes the tags in `plan` in batches. The server skips tags that changed since the plan.
 async fn apply_plan(client: &Client, plan: &RetentionPlan) -> Result<Vec<Expired>, Failure> {
-    let (mut progress, mut results) = (Progress::new("retention"), Vec::new());
-    let (mut deleted, total) = (0, plan.going);
+    let progress = Mutex::new((Progress::new("retention"), 0_usize));
+    let report = |count: usize| {
+        let mut guard = progress.locked();
+        let (line, deleted) = &mut *guard;
+        *deleted += count;
+        line.update(&format!("deleted {deleted} of {} tags", plan.going));
+    };
+    let mut steps = Vec::new();
     for repository in &plan.repositories {
         for batch in repository.tags.chunks(TAGS_PER_REQUEST) {
             let tag = |tag: &RetentionTag| ExpireTag {
@@ -153,33 +175,52 @@ async fn apply_plan(client: &Client, plan: &RetentionPlan) -> Result<Vec<Expired
                 tags: batch.iter().map(tag).collect(),
             };
             let prefix = repository.repository.clone();
-            let expired = client.send(RunRetention { prefix, body }).await;
-            let expired = expired.inspect_err(|_| progress.finish())?;
-            deleted += expired.tags.len();
-            progress.update(&format!("deleted {deleted} of {total} tags"));
-            results.push(expired);
+            let report = &report;
+            steps.push((step_items(plan, batch.len()), async move {
+                let expired = client.send(RunRetention { prefix, body }).await?;
+                report(expired.tags.len());
+                Ok::<_, Failure>(expired)
+            }));
         }
     }
-    progress.finish();
-    Ok(results)
+    let results = run_steps(steps).await;
+    progress.locked().0.finish();
+    results.into_iter().collect()
 }
 
-async fn delete_untagged(
-    client: &Client,
-    images: &[UntaggedImage],
-) -> Result<Vec<Expired>, Failure> {
-    let mut results = Vec::new();
-    for batch in images
-        .chunk_by(|a, b| a.repository == b.repository)
-        .flat_map(|it| it.chunks(TAGS_PER_REQUEST))
-    {
+/// Splits the untagged images of `plan` into requests, each with its items for [`run_steps`].
+///
+/// A request runs alone if one of its images is also due in another repository. Only the last of
+/// these deletions removes the signature tags, which a request can report only if it knows the order.
+fn untagged_batches(plan: &RetentionPlan) -> Vec<(usize, &[UntaggedImage])> {
+    let mut occurrences: BTreeMap<&str, usize> = BTreeMap::new();
+    for image in &plan.untagged {
+        *occurrences.entry(&image.digest).or_default() += 1;
+    }
+    let is_shared = |image: &UntaggedImage| occurrences[image.digest.as_str()] > 1;
+    let mut batches = Vec::new();
+    for images in plan.untagged.chunk_by(|a, b| a.repository == b.repository) {
+        for batch in images.chunks(TAGS_PER_REQUEST) {
+            let items = match batch.iter().any(is_shared) {
+                true => MAX_ITEMS_IN_FLIGHT,
+                false => step_items(plan, batch.len()),
+            };
+            batches.push((items, batch));
+        }
+    }
+    batches
+}
+
+async fn delete_untagged(client: &Client, plan: &RetentionPlan) -> Result<Vec<Expired>, Failure> {
+    let mut steps = Vec::new();
+    for (items, batch) in untagged_batches(plan) {
         let body = ExpireImages {
             digests: batch.iter().map(|it| it.digest.clone()).collect(),
         };
         let name = batch[0].repository.clone();
-        results.push(client.send(ExpireUntagged { name, body }).await?);
+        steps.push((items, client.send(ExpireUntagged { name, body })));
     }
-    Ok(results)
+    run_steps(steps).await.into_iter().collect()
 }
 
 fn render_untagged(images: &[UntaggedImage]) -> String {
@@ -257,4 +298,43 @@ fn render_results(results: &[Expired], permanent: &[String]) -> String {
         text += "to restore a tag: roadstead undelete REPOSITORY:TAG\n";
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    /// Returns a plan as release 0.8.0 sends it. Two of its repositories have the same image.
+    fn plan_of_previous_release() -> RetentionPlan {
+        let images = [("a", "1"), ("a", "2"), ("b", "3"), ("c", "3"), ("d", "4")];
+        let untagged = images.map(|(repository, digest)| {
+            json!({"repository": repository, "digest": digest, "seconds_left": 0})
+        });
+        let plan = json!({
+            "prefix": "*", "repositories": [], "tags": 0, "going": 0, "is_much": false,
+            "untagged": untagged,
+        });
+        serde_json::from_value(plan).unwrap()
+    }
+
+    fn batch_items(plan: &RetentionPlan) -> Vec<usize> {
+        Vec::from_iter(untagged_batches(plan).into_iter().map(|(items, _)| items))
+    }
+
+    #[test]
+    fn requests_to_the_previous_release_run_alone() {
+        let plan = plan_of_previous_release();
+        assert_eq!(step_items(&plan, 3), MAX_ITEMS_IN_FLIGHT);
+        assert_eq!(batch_items(&plan), [MAX_ITEMS_IN_FLIGHT; 4]);
+    }
+
+    #[test]
+    fn deletions_of_the_same_untagged_image_run_alone() {
+        let mut plan = plan_of_previous_release();
+        plan.allows_concurrent_runs = true;
+        let alone = MAX_ITEMS_IN_FLIGHT;
+        assert_eq!(batch_items(&plan), [2, alone, alone, 1]);
+    }
 }

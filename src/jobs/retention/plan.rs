@@ -135,10 +135,7 @@ pub fn plan(view: &View, prefix: &Prefix, now_ms: u64) -> io::Result<Option<Vec<
 
 /// Returns the tags of one repository that the stored policy deletes now.
 pub fn due_tags(view: &View, repository: &RepositoryName, now_ms: u64) -> io::Result<HashSet<Tag>> {
-    let planner = Planner::for_stored_policies(view, now_ms)?;
-    let tags = planner.plan_repository(repository)?.tags;
-    let expired = tags.into_iter().filter(PlannedTag::is_expired);
-    Ok(expired.map(|tag| tag.tag).collect())
+    Planner::for_stored_policies(view, now_ms)?.due_tags(repository)
 }
 
 /// The state and time for which plans are made.
@@ -153,12 +150,24 @@ pub struct Planner<'a> {
 
 impl<'a> Planner<'a> {
     fn for_stored_policies(view: &'a View, now_ms: u64) -> io::Result<Self> {
-        Ok(Planner {
+        Ok(Planner::new(view, now_ms, view.pull_coverage()?))
+    }
+
+    /// Returns a planner for the stored policies.
+    pub(crate) fn new(view: &'a View, now_ms: u64, coverage: Option<PullCoverage>) -> Self {
+        Planner {
             view,
             now_ms,
-            coverage: view.pull_coverage()?,
+            coverage,
             proposal: None,
-        })
+        }
+    }
+
+    /// Returns the tags of one repository that are due for deletion.
+    pub(crate) fn due_tags(&self, repository: &RepositoryName) -> io::Result<HashSet<Tag>> {
+        let tags = self.plan_repository(repository)?.tags;
+        let expired = tags.into_iter().filter(PlannedTag::is_expired);
+        Ok(expired.map(|tag| tag.tag).collect())
     }
 
     /// Returns the effective policy of a prefix or repository under the proposal.

@@ -6,7 +6,7 @@
 
 use std::collections::{HashMap, HashSet, VecDeque};
 use std::io;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::Instant;
@@ -28,6 +28,8 @@ use crate::state::View;
 use crate::state::machine::MAX_EXPIRED_PER_ENTRY;
 use crate::util::backoff::Backoff;
 use crate::util::budget::Budget;
+use crate::util::bulk::run_steps;
+use crate::util::locks::Locked;
 use crate::util::tasks::Tasks;
 
 /// The interval for repositories whose quota is nearly full.
@@ -38,6 +40,9 @@ const FULL_PASS_BACKOFF: Backoff = Backoff::new(URGENT_INTERVAL, MAX_RETRY_DELAY
 const PAUSE_FACTOR: u32 = 19;
 /// Caps the pause, because a write between distant regions is slow but does not delay other writes.
 const MAX_PAUSE: Duration = Duration::from_millis(250);
+/// A plan of this many tags counts like one deletion toward the limit of concurrent work, so that a
+/// large plan is the only one in memory.
+const PLANNED_TAGS_PER_ITEM: usize = 100;
 /// The actor of automatic runs in the audit log.
 const ACTOR: &str = "roadstead";
 
@@ -347,8 +352,8 @@ impl Retention {
         failures.into_result()
     }
 
-    /// Applies the rule that is set on `prefix`, with one plan in memory at a time. Fails if the plans
-    /// together need an operator.
+    /// Applies the rule that is set on `prefix`, to several small repositories concurrently. Fails if
+    /// the plans together need an operator.
     async fn trim(
         &self,
         prefix: &str,
@@ -362,13 +367,7 @@ impl Retention {
         let plan = |repository: RepositoryName| {
             let view = view.clone();
             self.tasks.spawn_blocking(move || {
-                let plan = Planner {
-                    view: &view,
-                    now_ms,
-                    coverage,
-                    proposal: None,
-                }
-                .plan_repository(&repository)?;
+                let plan = Planner::new(&view, now_ms, coverage).plan_repository(&repository)?;
                 let has_work = plan.tags_to_delete().next().is_some()
                     || !leftover_manifests(&view, &repository)?.is_empty();
                 io::Result::Ok((plan, has_work))
@@ -391,25 +390,51 @@ impl Retention {
                 totals.pushed += pushed;
                 is_complete &= !has_work || pass.covers(plan.repository.as_str());
                 if has_work && pass.covers(plan.repository.as_str()) {
-                    pending.push((plan.tags_to_delete().count(), pushed, plan.repository));
+                    let counted = plan.tags_to_delete().count();
+                    let items = counted.max(plan.tags.len() / PLANNED_TAGS_PER_ITEM);
+                    pending.push((items, counted, pushed, plan.repository));
                 }
             }
         }
         check(&totals)?;
-        for (counted, pushed, repository) in pending {
-            let (plan, _) = plan(repository.clone()).await??;
-            if plan.from.as_deref() == Some(prefix) {
-                // The repository may have changed since it was counted.
-                totals.deleted += plan.tags_to_delete().count().saturating_sub(counted);
-                totals.pushed += traffic::pushed_since(&view, &plan, since)?.saturating_sub(pushed);
-                check(&totals)?;
-                let executed = self.execute_if_due(plan).await;
-                is_complete &= matches!(executed, Ok(true));
-                failures.record(repository, executed.map(drop));
+        let totals = Mutex::new(totals);
+        // The repository may have changed since it was counted. Each plan passes the guard together
+        // with all plans that have passed before it, whether or not they are still running.
+        let recount = |plan: &Plan, counted: usize, pushed: usize| -> Result<(), JobError> {
+            let mut totals = totals.locked();
+            totals.deleted += plan.tags_to_delete().count().saturating_sub(counted);
+            totals.pushed += traffic::pushed_since(&view, plan, since)?.saturating_sub(pushed);
+            check(&totals)
+        };
+        let mut steps = Vec::new();
+        for (items, counted, pushed, repository) in pending {
+            let (plan, recount) = (&plan, &recount);
+            steps.push((items, async move {
+                let (plan, _) = plan(repository.clone()).await??;
+                if plan.from.as_deref() != Some(prefix) {
+                    return Ok::<_, JobError>(None);
+                }
+                recount(&plan, counted, pushed)?;
+                Ok(Some((repository, self.execute_if_due(plan).await)))
+            }));
+        }
+        let mut stopped_by = None;
+        for result in run_steps(steps).await {
+            match result {
+                Ok(Some((repository, executed))) => {
+                    is_complete &= matches!(executed, Ok(true));
+                    failures.record(repository, executed.map(drop));
+                }
+                Ok(None) => {}
+                Err(error) => stopped_by = stopped_by.or(Some(error)),
             }
         }
+        if let Some(error) = stopped_by {
+            return Err(error);
+        }
+        let has_traffic = totals.locked().pushed > 0;
         // A rule that passes the guard without excuses needs no approval.
-        if since.is_none() || is_complete && totals.pushed > 0 {
+        if since.is_none() || is_complete && has_traffic {
             traffic::record(
                 &self.metadata,
                 prefix.to_owned(),

@@ -12,7 +12,7 @@ use std::io;
 
 use crate::cluster::scheduler::submit;
 use crate::consensus::Metadata;
-use crate::jobs::retention::plan::{Plan, Totals, due_tags};
+use crate::jobs::retention::plan::{Plan, Planner, Totals};
 use crate::model::oci::{Algorithm, Digest, RepositoryName};
 use crate::model::policy::{Keep, ancestors};
 use crate::model::proto::state::v1 as pb;
@@ -138,21 +138,21 @@ pub(crate) fn needs_confirmation(view: &View, plans: &[Plan], now_ms: u64) -> io
 
 /// Returns the prefix and the record of the rule of `repository`, if that rule has nothing left to delete.
 pub(crate) fn completed_run(
-    view: &View,
+    planner: &Planner<'_>,
     repository: &RepositoryName,
-    now_ms: u64,
 ) -> io::Result<Option<(String, RetentionRun)>> {
-    let conditions = Conditions::read(view, now_ms)?;
+    let view = planner.view;
+    let conditions = Conditions::read(view, planner.now_ms)?;
     let Some(prefix) = view.policy(&repository.into())?.keep.from else {
         return Ok(None);
     };
-    // A manual run visits the repositories in order, so starting at `repository` finds remaining
+    // A manual run starts the repositories in order, so starting at `repository` finds remaining
     // work soonest.
     let mut names = view.repositories_under(&prefix.parse().map_err(io::Error::other)?)?;
     names.sort_by_key(|name| name.as_str() < repository.as_str());
     for name in names {
         if view.policy(&(&name).into())?.keep.from.as_ref() == Some(&prefix)
-            && !due_tags(view, &name, now_ms)?.is_empty()
+            && !planner.due_tags(&name)?.is_empty()
         {
             return Ok(None);
         }
