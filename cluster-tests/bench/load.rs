@@ -47,6 +47,22 @@ pub fn run_clients(
     (next.into_inner() - clients) as f64 / started.elapsed().as_secs_f64()
 }
 
+/// Calls `work` for each item on a thread of its own, and returns the results in order.
+pub fn concurrently<T: Send, R: Send>(
+    items: impl IntoIterator<Item = T>,
+    work: impl Fn(T) -> R + Sync,
+) -> Vec<R> {
+    let work = &work;
+    std::thread::scope(|scope| {
+        let mut threads = Vec::new();
+        for item in items {
+            threads.push(scope.spawn(move || work(item)));
+        }
+        let results = threads.into_iter().map(|thread| thread.join());
+        results.map(|result| result.expect("no panic")).collect()
+    })
+}
+
 /// Runs `wrk` with 32 connections for three seconds, and returns the requests per second.
 pub fn wrk(endpoint: &Endpoint, path: &str, extra_args: &[&str]) -> f64 {
     let mut command = Command::new("wrk");

@@ -20,17 +20,21 @@ mod wan;
 mod baselines;
 mod blobs;
 mod bucket;
+mod bulk;
 mod catalog;
 mod chart;
 mod connection;
 mod crowd;
 mod delta;
 mod distant;
+mod elections;
+mod failover;
 mod fleet;
 mod generate;
 mod history;
 mod identity;
 mod import;
+mod latency;
 mod layers;
 mod lineup;
 mod links;
@@ -46,8 +50,10 @@ mod retention;
 mod rollout;
 mod scale;
 mod search;
+mod three_regions;
 mod uploads;
 mod usage;
+mod waiting;
 mod waits;
 
 use std::net::SocketAddr;
@@ -62,7 +68,7 @@ use report::{Measurement, Row};
 
 type Bench = fn(&Testbed);
 
-const BENCHMARKS: [(&str, Bench); 58] = [
+const BENCHMARKS: [(&str, Bench); 70] = [
     ("rollout-memory", rollout::slow_downloads),
     ("rollout-nodes", rollout::nodes),
     ("rollout-logins", rollout::logins),
@@ -106,6 +112,18 @@ const BENCHMARKS: [(&str, Bench); 58] = [
     ("waits-push", waits::lossy_push),
     ("waits-image", waits::cold_image),
     ("waits-tokens", waits::token_renewal),
+    ("latency-writes", latency::writes),
+    ("latency-tag", latency::tag),
+    ("latency-miss", latency::missing_tag),
+    ("latency-untagged", latency::untagged),
+    ("latency-copy", latency::copy),
+    ("bulk-retention", bulk::retention),
+    ("bulk-import", bulk::import),
+    ("bulk-export", bulk::export),
+    ("bulk-list", bulk::list),
+    ("failover", failover::failover),
+    ("elections-cpu", elections::overloaded_cpus),
+    ("elections-links", elections::bad_links),
     ("mirror", mirror::mirror),
     ("bucket", bucket::bucket),
     ("import", import::import),

@@ -86,6 +86,13 @@ impl Row {
         self
     }
 
+    /// Adds the target that the result does not exceed `limit`, in the row's unit.
+    pub fn target_at_most(mut self, limit: f64) -> Row {
+        let is_met = self.measured.0 <= limit;
+        self.targets.push((format!("at most {limit}"), is_met));
+        self
+    }
+
     /// Adds the target of `ratio` times the result of the baseline `name`, or better. Add one only for a
     /// bound that a guarantee states, or that planned work must reach.
     pub fn target_ratio(mut self, ratio: f64, name: &str) -> Row {

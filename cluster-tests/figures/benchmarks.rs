@@ -4,7 +4,7 @@ use crate::evidence::Run;
 use crate::markdown::{self, cells, number};
 
 pub const NO_RESULT: &str = "–";
-const COUNT_UNITS: [&str; 3] = ["failed", "in full", "requests"];
+const COUNT_UNITS: [&str; 4] = ["elections", "failed", "in full", "requests"];
 const PREVIOUS: &str = "previous release";
 /// The baselines that explain a result to developers: an earlier result, and the machine's limits.
 const DIAGNOSTIC_BASELINES: [&str; 3] = [PREVIOUS, "SHA-256", "disk"];
