@@ -85,6 +85,13 @@ impl Peers {
         self.link(node, Link::silent_for).unwrap_or(Duration::MAX)
     }
 
+    /// Waits until the node is no longer [responsive](Self::is_responsive).
+    pub(crate) async fn wait_until_unresponsive(&self, node: NodeId) {
+        while self.is_responsive(node) {
+            tokio::time::sleep(RESPONSE_POLL_INTERVAL).await;
+        }
+    }
+
     /// Waits for the node's next response to a ping.
     pub(crate) async fn wait_for_ping_response(&self, node: NodeId) {
         let started_at = Instant::now();

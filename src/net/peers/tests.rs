@@ -85,6 +85,20 @@ async fn sorts_other_nodes_by_distance() {
     tasks.stop_and_wait().await;
 }
 
+#[tokio::test(start_paused = true)]
+async fn the_wait_for_a_silent_peer_ends_when_it_becomes_unresponsive() {
+    let tasks = Tasks::new();
+    let connector = Connector(Arc::new(|_| Box::pin(std::future::pending())));
+    let peers = peers_with(connector, &tasks);
+    peers.set_address(PEER, &"r2".parse().unwrap(), "r2:1");
+    peers.record_response(PEER, Duration::from_millis(20));
+    assert!(peers.is_responsive(PEER));
+    peers.wait_until_unresponsive(PEER).await;
+    assert!(!peers.is_responsive(PEER));
+    assert!(peers.is_reachable(PEER), "the wait must end before that");
+    tasks.stop_and_wait().await;
+}
+
 #[tokio::test]
 async fn dead_connection_is_replaced_although_another_one_responds() {
     let tasks = Tasks::new();

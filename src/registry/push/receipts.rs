@@ -351,6 +351,7 @@ impl Replicator {
             tokio::select! {
                 () = tokio::time::sleep(delay.min(budget.remaining())) => {}
                 () = self.transfers.wait_for_any(&in_flight), if !in_flight.is_empty() => {}
+                () = shortfall.wait_for_silent_receiver(&in_flight) => {}
             }
             let retry_delay = shortfall.retry_delay().min(budget.remaining());
             if !retry_delay.is_zero() {
@@ -418,14 +419,21 @@ impl Replicator {
         // connection on which many requests are canceled.
         let mut calls = Vec::new();
         for node in targets {
-            let (peers, digests) = (peers.clone(), digests.clone());
-            calls.push(self.node.tasks.spawn(async move {
+            let (client, digests) = (peers.clone(), digests.clone());
+            let call = self.node.tasks.spawn(async move {
                 let request = peer::ReceiptsRequest { digests };
-                peers.receipts(node, request, RECEIPTS_TIMEOUT).await
-            }));
+                client.receipts(node, request, RECEIPTS_TIMEOUT).await
+            });
+            calls.push(async move {
+                tokio::select! {
+                    biased;
+                    response = call => response.ok().and_then(Result::ok),
+                    () = peers.wait_until_unresponsive(node) => None,
+                }
+            });
         }
         let responses = futures_util::future::join_all(calls).await;
-        let responses = responses.into_iter().flatten().flatten();
+        let responses = responses.into_iter().flatten();
         responses.flat_map(|response| response.receipts).collect()
     }
 }

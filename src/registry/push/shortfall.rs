@@ -7,6 +7,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use tokio::sync::watch;
 use tokio::time::Instant;
 
@@ -150,6 +152,27 @@ impl<'a> Shortfall<'a> {
         });
         let left = retry_at.map(|at| at.saturating_duration_since(Instant::now()));
         left.max().unwrap_or_default()
+    }
+
+    /// Waits until a peer that receives one of `digests` stops being responsive, so that another region
+    /// can replace it. Never returns if no responsive peer receives one.
+    pub async fn wait_for_silent_receiver(&self, digests: &[Digest]) {
+        let peers = &self.replicator.node.peers;
+        let mut receivers = BTreeSet::new();
+        for digest in digests {
+            for transfer in self.replicator.transfers.in_flight(digest) {
+                receivers.extend(transfer.borrow().to);
+            }
+        }
+        let mut silences = FuturesUnordered::new();
+        for node in receivers {
+            if peers.is_responsive(node) {
+                silences.push(peers.wait_until_unresponsive(node));
+            }
+        }
+        if silences.next().await.is_none() {
+            std::future::pending::<()>().await;
+        }
     }
 
     fn is_responsive(&self, node: NodeId) -> bool {
