@@ -16,6 +16,7 @@
 //! - `normal.rs`, `search.rs`: state deduplication and the search.
 //! - `exhaustive.rs`, `injected_faults.rs`, `walks.rs`: the tests.
 //! - `bucket.rs`: a separate model of failover on a shared bucket.
+//! - `leases.rs`: a separate model of full and partial read leases.
 //! - `arbiter/`: a separate model of Raft with two voters and an arbiter.
 //!
 //! Not modeled:
@@ -36,6 +37,7 @@ mod convergence;
 mod exhaustive;
 mod injected_faults;
 mod invariants;
+mod leases;
 mod moves;
 mod node;
 mod normal;
