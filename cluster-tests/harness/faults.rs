@@ -229,7 +229,6 @@ impl Links {
     }
 
     /// Sets the round trip between `node` and all others.
-    #[allow(dead_code, reason = "the bench uses it")]
     pub fn set_distance(&self, node: IpAddr, round_trip: Duration) {
         self.shape().distant.insert(node, round_trip);
     }

@@ -2,14 +2,16 @@
 //! state. It delegates to the consensus components, none of which knows about it.
 //!
 //! A *read lease* is the leader's short-lived promise not to acknowledge a write before this node
-//! has applied it. A `Budget` is the deadline that all waits of one request share.
+//! has applied it. A distant node's lease is *partial*: it does not cover *untagged pushes*, which
+//! store a manifest without a tag or subject. A `Budget` is the deadline that all waits of one
+//! request share.
 
 use std::io;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::Stream;
+use futures_util::{FutureExt, Stream};
 use tokio::sync::{broadcast, watch};
 
 use crate::consensus::arbiter::voter::Arbiter;
@@ -18,6 +20,7 @@ use crate::consensus::findings::Findings;
 use crate::consensus::leader::leadership::Leader;
 use crate::consensus::leader::placement::LeaderPlacement;
 use crate::consensus::leader::propose::Proposer;
+use crate::consensus::lease::coverage::Coverage;
 use crate::consensus::membership::join::Admission;
 use crate::consensus::membership::migration::Migration;
 use crate::consensus::node::RaftNode;
@@ -97,8 +100,23 @@ impl Metadata {
     ///
     /// While this node holds a read lease, no other node is contacted. Without a lease, the leader
     /// is asked to confirm the read. If that fails, the read still succeeds but is marked as stale.
+    ///
+    /// The state can lack acknowledged untagged pushes. If the result depends on their manifests,
+    /// blobs or repositories, use [`full_read`](Self::full_read), or confirm a miss.
     pub async fn read<T>(&self, f: impl Fn(&View) -> io::Result<T>) -> Result<Read<T>, Error> {
-        self.inner.reads.read(f).await
+        self.inner.reads.read(Coverage::Partial, f).await
+    }
+
+    /// Like [`read`](Self::read), but also reflects untagged pushes. A node with a partial lease
+    /// therefore asks the leader.
+    pub async fn full_read<T>(&self, f: impl Fn(&View) -> io::Result<T>) -> Result<Read<T>, Error> {
+        self.inner.reads.read(Coverage::Full, f).await
+    }
+
+    /// Returns whether this node is fresh, but may lack acknowledged untagged pushes.
+    pub(crate) fn has_partial_lease(&self) -> bool {
+        let reads = &self.inner.reads;
+        reads.has_lease(Coverage::Partial) && !reads.has_lease(Coverage::Full)
     }
 
     /// Runs `f` on state that the leader has just confirmed. Used when something is not found
@@ -128,6 +146,24 @@ impl Metadata {
     /// combine the local state with data from other nodes.
     pub async fn refresh(&self) {
         let _ = self.is_fresh() || self.inner.reads.confirm_for_read().await;
+    }
+
+    /// Like [`refresh`](Self::refresh), but also for untagged pushes.
+    pub(crate) async fn full_refresh(&self) {
+        let reads = &self.inner.reads;
+        let _ = reads.has_lease(Coverage::Full) || reads.confirm_for_read().await;
+    }
+
+    /// Waits until a read in any region reflects the entries that this node has applied, or is marked
+    /// as stale. Returns `false` if this node is not the leader.
+    pub(crate) async fn wait_visible(&self) -> io::Result<bool> {
+        let (node, proposer) = (&self.inner.node, &self.inner.proposer);
+        let index = node.view().applied_index()?;
+        Ok(node.wait_applied(index, Budget::default().deadline()).await
+            && proposer
+                .wait_visible(index, Coverage::Partial)
+                .boxed()
+                .await)
     }
 
     /// Returns a snapshot of the current state for a backup, and builds one if necessary. It is
@@ -204,8 +240,8 @@ impl Metadata {
     /// Commits a command through the leader, retrying across elections until `budget` is spent.
     /// Returns its log index. A command that the state machine refuses is an error.
     ///
-    /// On success, the command has been applied on this node and is visible on every node that
-    /// holds a read lease (A9). Dropping the future does not cancel the write.
+    /// On success, the command has been applied on this node and is visible on every node whose
+    /// read lease covers it (A9). Dropping the future does not cancel the write.
     pub async fn commit(&self, body: Body, budget: Budget) -> Result<u64, WriteError> {
         let pb::Outcome { index, result } = self.inner.writes.write(body, budget).await?;
         match result {

@@ -3,8 +3,10 @@
 //!
 //! A write is acknowledged only after it is applied on this node (invariant F4) and on every node
 //! that holds a *read lease*, the leader's short-lived permission to serve reads locally. A read
-//! either reflects every acknowledged write or is marked as stale (invariant A9). After a start, a
-//! node proposes nothing else until the `Boot` entry that announces it is applied (invariant A10).
+//! either reflects every acknowledged write or is marked as stale (invariant A9). The exception is a
+//! distant node's *partial* lease, which does not cover a push without a tag or subject. After a
+//! start, a node proposes nothing else until the `Boot` entry that announces it is applied
+//! (invariant A10).
 //!
 //! [`Metadata`] is a facade over components that own their state. Each component uses only those
 //! in earlier rows:

@@ -1,7 +1,8 @@
 //! The read path: serves reads from local state, and reports whether they may be stale.
 //!
 //! A *read lease* is the leader's short-lived promise not to acknowledge a write before this node
-//! has applied it (invariant A9). The node renews it continuously.
+//! has applied it (invariant A9). The node renews it continuously. A distant node's lease is
+//! *partial*, and makes no such promise for untagged pushes.
 //!
 //! A read is consistent if the node holds a read lease, or if the leader confirms the node's state.
 //! In the first case, the read takes the lease deadline before it opens its view of the state. In
@@ -25,6 +26,7 @@ use tokio::time::Instant;
 use crate::consensus::arbiter::member::ARBITER;
 use crate::consensus::error::Error;
 use crate::consensus::leader::leadership::Leader;
+use crate::consensus::lease::coverage::Coverage;
 use crate::consensus::lease::downtime;
 use crate::consensus::lease::holder::HeldLease;
 use crate::consensus::node::{LogState, RaftNode};
@@ -78,14 +80,17 @@ pub struct ReadIndexRequest {
 struct ReadIndex {
     index: u64,
     sent_at: Duration,
+    /// The coverage of the lease, if one was requested.
+    coverage: Coverage,
 }
 
 /// The result of a read, and whether it may be stale.
 #[derive(Debug)]
 pub struct Read<T> {
     pub value: T,
-    /// `None` if the value reflects every write that was acknowledged before the read began.
-    /// Otherwise, the time since this node was last known to be up to date.
+    /// `None` if the value reflects every write that was acknowledged before the read began. Otherwise,
+    /// the time since this node was last known to be up to date. A read under a partial lease can
+    /// lack untagged pushes in either case.
     pub staleness: Option<Duration>,
     /// The value reflects at least the log entries up to this index.
     pub applied_index: u64,
@@ -310,11 +315,21 @@ impl ReadPath {
         }
     }
 
-    /// Runs `f` on the local state, under the lease or after the leader's confirmation. If neither
-    /// is available, marks the result as stale. `f` may run twice.
-    pub async fn read<T>(&self, f: impl Fn(&View) -> io::Result<T>) -> Result<Read<T>, Error> {
+    /// Returns whether this node holds a lease with at least the `needed` coverage.
+    pub(super) fn has_lease(&self, needed: Coverage) -> bool {
+        let deadline = self.lease().deadline(needed);
+        self.node.clock.now() < deadline
+    }
+
+    /// Runs `f` on the local state, under a lease with at least the `needed` coverage or after the
+    /// leader's confirmation. If neither is available, marks the result as stale. `f` may run twice.
+    pub(super) async fn read<T>(
+        &self,
+        needed: Coverage,
+        f: impl Fn(&View) -> io::Result<T>,
+    ) -> Result<Read<T>, Error> {
         let clock = self.node.clock;
-        let deadline = self.lease().deadline();
+        let deadline = self.lease().deadline(needed);
         if clock.now() < deadline {
             let read = self.read_local(&f)?;
             if clock.now() < deadline {
@@ -476,12 +491,17 @@ impl ReadPath {
             return false;
         }
         let granted = self.request_read_index("lease", true, RENEW_TIMEOUT).await;
-        let Some(ReadIndex { index, sent_at }) = granted else {
+        let Some(ReadIndex {
+            index,
+            sent_at,
+            coverage,
+        }) = granted
+        else {
             return false;
         };
         let is_applied = self.node.wait_applied(index, deadline).await;
         if is_applied {
-            self.lease().renew(sent_at);
+            self.lease().renew(sent_at, coverage);
         }
         is_applied
     }
@@ -553,6 +573,7 @@ impl ReadPath {
             lease,
             applied: *self.node.applied().borrow(),
             leaving: false,
+            accepts_partial: lease,
         };
         let sent_at = self.node.clock.now();
         let response = if leader == self.node.id() {
@@ -563,10 +584,18 @@ impl ReadPath {
             response.await.ok()
         };
         let now = self.node.clock.now();
+        let coverage = match &response {
+            Some(response) if response.is_partial => Coverage::Partial,
+            _ => Coverage::Full,
+        };
         match response.and_then(|response| response.result) {
             Some(Answer::Index(index)) => {
                 self.lease().record_response(now);
-                Some(ReadIndex { index, sent_at })
+                Some(ReadIndex {
+                    index,
+                    sent_at,
+                    coverage,
+                })
             }
             Some(Answer::Behind(_)) => None,
             Some(Answer::NotLeader(_)) | None => {

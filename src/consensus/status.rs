@@ -118,7 +118,7 @@ impl Metadata {
     }
 
     /// Returns whether this node holds a valid read lease, which guarantees that its state contains
-    /// every acknowledged write (A9).
+    /// every acknowledged write that the lease covers (A9).
     pub fn is_fresh(&self) -> bool {
         let lease = self.inner.reads.lease();
         lease.is_fresh(self.inner.node.clock.now())

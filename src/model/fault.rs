@@ -45,6 +45,9 @@ faults! {
     IgnoresPreconditions: "state::machine::tests::manifests::evaluates_preconditions",
     SkipsRequestDeduplication: "state::machine::tests::requests::duplicate_request_returns_first_outcome",
     AcknowledgesBeforeVisible: "consensus::lease::grantor::tests::write_is_visible_once_all_members_applied",
+    // A partial lease, unlike a full one, does not cover pushes without a tag or subject.
+    SkipsFullLeases: "consensus::lease::grantor::tests::untagged_push_waits_only_for_full_leases",
+    TrustsPartialLeases: "consensus::lease::holder::tests::partial_lease_does_not_extend_full_lease",
     CommitsWithoutQuorum: "consensus::raft::early_commit_tests::follower_commits_offered_entry_only_with_quorum",
     IgnoresOfferedEntries: "consensus::raft::early_commit_tests::read_index_covers_offered_entries",
     CountsRejectedHeartbeats: "consensus::leader::read_round::tests::confirms_only_with_quorum_of_voters",

@@ -200,6 +200,6 @@ impl Registry {
     ) -> Result<Read<Vec<String>>, Error> {
         let now_ms = self.metadata().wall_ms();
         let query = |view: &View| view.repositories_seen_by(principal, after, limit, now_ms);
-        Ok(self.metadata().read(query).await?)
+        Ok(self.metadata().full_read(query).await?)
     }
 }

@@ -96,6 +96,18 @@ async fn code_unavailable_without_leader() {
     eventually("the image can be pulled", Duration::from_secs(10), pull).await;
     cluster.kill(1);
     cluster.kill(2);
+    // Until then, the read lease proves that a tag is missing.
+    eventually(
+        "the read lease expires",
+        Duration::from_secs(10),
+        || async {
+            let read = cluster.client(0).manifest("app", "v1").await.ok()?;
+            read.headers()
+                .contains_key("roadstead-staleness-ms")
+                .then_some(())
+        },
+    )
+    .await;
     let api = Api::from_cluster(cluster);
     let digest = sha256(b"nobody knows");
     let manifest = || (IMAGE_MEDIA_TYPE, image.manifest.clone());

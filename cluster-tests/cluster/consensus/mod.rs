@@ -6,6 +6,7 @@ mod freshness;
 mod halted;
 mod leader_loss;
 mod log_growth;
+mod misses;
 mod restart;
 mod self_repair;
 mod store_corruption;

@@ -150,6 +150,25 @@ async fn push(client: &Client, name: &str, tag: &str) {
 }
 
 #[tokio::test(flavor = "multi_thread")]
+async fn a_distant_region_serves_a_tag_when_its_event_arrives() {
+    let cluster = Cluster::start(3).await;
+    let leader = cluster.leader().await;
+    let distant = (leader + 1) % 3;
+    let (client, receiver) = (cluster.client(leader), Receiver::start().await);
+    add_webhook(&client, "deploy", &receiver, json!({"events": ["push"]})).await;
+    let round_trip = Duration::from_millis(400);
+    cluster
+        .links
+        .set_distance(cluster.peer_ip(distant), round_trip);
+    let deploy = async {
+        receiver.wait_for(1).await;
+        cluster.client(distant).manifest("app", "v1").await.unwrap()
+    };
+    let ((), pulled) = tokio::join!(push(&client, "app", "v1"), deploy);
+    assert_eq!(pulled.status(), StatusCode::OK);
+}
+
+#[tokio::test(flavor = "multi_thread")]
 async fn receivers_get_subscribed_events_in_their_format() {
     let cluster = Cluster::start(2).await;
     let client = cluster.client(0);

@@ -37,8 +37,11 @@ async fn watch_other_regions(cluster: &Cluster, isolated: usize) {
             }
         });
         let misses = every_tick(|| async {
-            let (status, body) = get(&client, UNKNOWN_TAG).await;
-            assert_eq!(status, 404, "{}: {body}", cluster.name(i));
+            let by_digest = format!("/v2/app/manifests/{}", sha256(b"unknown"));
+            for path in [UNKNOWN_TAG, by_digest.as_str()] {
+                let (status, body) = get(&client, path).await;
+                assert_eq!(status, 404, "{}: {body}", cluster.name(i));
+            }
         });
         tokio::join!(health, misses)
     };
@@ -55,9 +58,10 @@ async fn every_tick<F: Future<Output = ()>>(check: impl Fn() -> F) {
 
 async fn check_isolated_region(cluster: &Cluster, i: usize, image: &Image) {
     let client = cluster.client(i);
+    let digest = sha256(b"unknown");
     // At first an election could explain the silence, so the miss is held.
     let started = Instant::now();
-    let (status, body) = get(&client, UNKNOWN_TAG).await;
+    let (status, body) = get(&client, &format!("/v2/app/manifests/{digest}")).await;
     let held = started.elapsed();
     assert!(held.as_secs() >= 6, "held for {held:?}");
     assert_eq!(status, 503);
@@ -65,7 +69,6 @@ async fn check_isolated_region(cluster: &Cluster, i: usize, image: &Image) {
 
     // Later misses do not try to reach the leader.
     let questions = cluster.leader_questions(i).await;
-    let digest = sha256(b"unknown");
     for path in [
         UNKNOWN_TAG,
         &format!("/v2/app/manifests/{digest}"),

@@ -1,11 +1,11 @@
-//! Tests what distance costs: a remote learner, an edge site, a witness, and the checks before a push.
+//! Tests what distance costs: a remote learner, an edge site, a witness, and early receipts.
 
 use std::time::Duration;
 
 use reqwest::Method;
 use serde_json::json;
 
-use crate::harness::admin::{fetch_bearer_token, put_policy, token};
+use crate::harness::admin::{put_policy, token};
 use crate::harness::client::{Image, random_bytes};
 use crate::harness::cluster::Cluster;
 use crate::harness::commands::{command, output_text, roadstead};
@@ -196,45 +196,6 @@ async fn a_witness_hands_over_and_then_requests_no_lease() {
     }
     assert_eq!(leases[0], leases[1]);
     cluster.wait_healthy(TIMEOUT).await;
-}
-
-#[tokio::test(flavor = "multi_thread")]
-async fn only_the_manifest_check_of_a_push_skips_the_leader() {
-    let cluster = Cluster::start_with_accounts(1, &[]).await;
-    let client = cluster.client(0);
-    let misses = || cluster.metric(0, "roadstead_leader_questions_total{kind=\"miss\"}");
-    for (case, method, actions, expected) in [
-        (
-            "a HEAD with a push token trusts the lease",
-            Method::HEAD,
-            "pull,push",
-            0.0,
-        ),
-        (
-            "a GET with a push token asks the leader",
-            Method::GET,
-            "pull,push",
-            1.0,
-        ),
-        (
-            "a HEAD with a pull token asks the leader",
-            Method::HEAD,
-            "pull",
-            1.0,
-        ),
-    ] {
-        let token = fetch_bearer_token(&client, &format!("repository:app:{actions}")).await;
-        let (before, request) = (
-            misses().await,
-            client.anonymous().request(method, "/v2/app/manifests/v1"),
-        );
-        assert_eq!(
-            request.bearer_auth(token).send().await.unwrap().status(),
-            404,
-            "{case}"
-        );
-        assert_eq!(misses().await - before, expected, "{case}");
-    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

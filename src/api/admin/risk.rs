@@ -31,7 +31,7 @@ const MAX_UNDER_REPLICATED_PUSHES: usize = 100;
 async fn show(State(api): State<Api>, query: QueryParams<RiskQuery>) -> ApiResult<Risk> {
     let RiskQuery { lose } = parse_query(query, HINT)?;
     let lose: Option<RegionName> = parse_optional(lose, HINT)?;
-    let read = api.metadata.read(|view| view.nodes()).await?;
+    let read = api.metadata.full_read(|view| view.nodes()).await?;
     let inputs = gather(&api, true).await?;
     let serving = inputs.serving();
     let (mut regions, staleness_ms) = (regions(read.value), read.staleness.map(milliseconds));

@@ -59,6 +59,8 @@ fn describe(
     ClientRequest {
         address,
         is_head,
+        uploads_if_missing: is_head
+            && headers::text(&request.headers, header::ACCEPT).is_some_and(is_containerd_check),
         is_probe: is_head && request.headers.contains_key(headers::PROBE),
         is_drill: request.method == Method::GET
             && matches!(route, Route::GetManifest(..) | Route::GetBlob(..))
@@ -72,6 +74,13 @@ fn describe(
     }
 }
 
+/// Returns whether an `Accept` header has the form that the pusher of containerd and BuildKit sends:
+/// the media type of its content, and `*/*`. Their lookups list every manifest type.
+fn is_containerd_check(accept: &str) -> bool {
+    let media_type = accept.strip_suffix(", */*");
+    media_type.is_some_and(|media_type| !media_type.contains(','))
+}
+
 #[cfg(test)]
 mod tests {
     use base64::Engine;
@@ -80,6 +89,7 @@ mod tests {
 
     use super::*;
     use crate::model::access::Who;
+    use crate::model::oci::{OCI_IMAGE, OCI_INDEX};
 
     const MANIFEST: &str = "/v2/app/manifests/v1";
 
@@ -99,6 +109,20 @@ mod tests {
         let probe = |method| described(method, MANIFEST, Who::Anonymous, (headers::PROBE, "1"));
         assert!(probe(Method::HEAD).is_probe);
         assert_eq!(probe(Method::GET), ClientRequest::default());
+    }
+
+    #[test]
+    fn only_the_check_of_containerds_pusher_leads_to_an_upload() {
+        let uploads = |method, accept: &str| {
+            described(method, MANIFEST, Who::Anonymous, (header::ACCEPT, accept)).uploads_if_missing
+        };
+        let check = format!("{OCI_IMAGE}, */*");
+        assert!(uploads(Method::HEAD, &check));
+        assert!(!uploads(Method::GET, &check));
+        let every_type = format!("{OCI_INDEX}, {check}");
+        for lookup in [every_type.as_str(), OCI_IMAGE, "*/*"] {
+            assert!(!uploads(Method::HEAD, lookup), "{lookup}");
+        }
     }
 
     #[test]

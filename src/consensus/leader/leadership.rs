@@ -19,6 +19,7 @@ use tokio::sync::watch;
 use tokio_util::sync::DropGuard;
 
 use crate::consensus::leader::read_round::ReadRounds;
+use crate::consensus::lease::coverage::Coverage;
 use crate::consensus::lease::grantor::{GrantId, Grants};
 use crate::consensus::lease::inherited::{InheritedLeases, VOTES_HELD_SINCE};
 use crate::consensus::node::RaftNode;
@@ -118,11 +119,41 @@ impl Leader {
         from: NodeId,
         request: peer::CommitIndexRequest,
     ) -> peer::CommitIndexResponse {
-        let result = Some(self.commit_index(from, request).await);
-        peer::CommitIndexResponse { result }
+        // An earlier release would take a partial lease for a full one.
+        let coverage = if request.accepts_partial {
+            self.coverage_for(from)
+        } else {
+            Coverage::Full
+        };
+        peer::CommitIndexResponse {
+            result: Some(self.commit_index(from, request, coverage).await),
+            is_partial: coverage == Coverage::Partial,
+        }
     }
 
-    async fn commit_index(&self, from: NodeId, request: peer::CommitIndexRequest) -> Answer {
+    /// Returns the coverage that suits the current distance of `holder`. It is full for this node,
+    /// and if the distance is unknown.
+    fn coverage_for(&self, holder: NodeId) -> Coverage {
+        let peers = &self.node.peers;
+        let Some(round_trip) = peers
+            .round_trip(holder)
+            .filter(|_| holder != self.node.id())
+        else {
+            return Coverage::Full;
+        };
+        let membership = self.node.membership();
+        let voters = || membership.voter_ids().map(NodeId);
+        let others = voters().filter(|voter| *voter != self.node.id());
+        let round_trips = others.filter_map(|voter| peers.round_trip(voter)).collect();
+        Coverage::for_distance(round_trip, round_trips, voters().count() / 2)
+    }
+
+    async fn commit_index(
+        &self,
+        from: NodeId,
+        request: peer::CommitIndexRequest,
+        coverage: Coverage,
+    ) -> Answer {
         if request.lease && self.node.members().len() >= MIN_MEMBERS_FOR_SHARED_ROUNDS {
             let phase = self.node.clock.now().as_millis() % u128::from(SHARED_ROUND_MS);
             tokio::time::sleep(Duration::from_millis(SHARED_ROUND_MS - phase as u64)).await;
@@ -140,7 +171,7 @@ impl Leader {
         }
         leadership.record_applied(from, request.applied);
         let index = if request.lease {
-            let Some(grant) = self.begin_grant(&leadership, from) else {
+            let Some(grant) = self.begin_grant(&leadership, from, coverage) else {
                 return Answer::Behind(pb::Blank {});
             };
             let index = self.quorum_index(leadership.term).await;
@@ -156,11 +187,16 @@ impl Leader {
     }
 
     /// Records a new grant. Returns `None` if the follower must catch up first or is being removed.
-    fn begin_grant(&self, leadership: &Leadership, follower: NodeId) -> Option<GrantId> {
+    fn begin_grant(
+        &self,
+        leadership: &Leadership,
+        follower: NodeId,
+        coverage: Coverage,
+    ) -> Option<GrantId> {
         let (now, applied) = (self.node.clock.now(), *self.node.applied().borrow());
         let mut grants = leadership.grants();
         grants.record_own_applied(now, applied);
-        grants.begin(follower, now)
+        grants.begin(follower, coverage, now)
     }
 
     /// Returns an index that covers every entry that any node has applied, including those that a

@@ -2,9 +2,9 @@
 //! through the leader's periodic `Tick` entries.
 //!
 //! A proposal is answered only after it is committed, applied on the leader, and visible on every
-//! node that may hold a read lease, which lets it serve reads without asking the leader (invariant
-//! A9). This includes a retry of a request that was already applied. A push must also be in the
-//! logs of as many regions as must store its blobs (invariant A15).
+//! node whose read lease covers it (invariant A9). This includes a retry of a request that was
+//! already applied. A push must also be in the logs of as many regions as must store its blobs
+//! (invariant A15).
 
 use std::collections::BTreeSet;
 use std::io;
@@ -20,6 +20,7 @@ use crate::consensus::arbiter::member::{enrolled_object, voter_nodes};
 use crate::consensus::leader::leadership::{Leader, not_leader};
 use crate::consensus::leader::placement::LeaderPlacement;
 use crate::consensus::leader::trial::Trials;
+use crate::consensus::lease::coverage::{Coverage, UntaggedPush};
 use crate::consensus::lease::grantor::PendingWrite;
 use crate::consensus::node::{RaftNode, progress};
 use crate::consensus::raft::types::Membership;
@@ -92,14 +93,15 @@ impl Proposer {
         peer::ProposeResponse { result }
     }
 
-    /// Proposes a command as the leader, and waits until every lease holder can see the outcome.
+    /// Proposes a command as the leader, and waits until every node whose lease covers the outcome
+    /// can see it.
     pub async fn propose_as_leader(&self, command: pb::Command) -> Proposed {
         if self.leader.leadership().is_none() {
             return Proposed::NotLeader(self.node.other_leader());
         }
-        let pushed_repository = match &command.body {
-            Some(Body::PutManifest(put)) => Some(put.repository.clone()),
-            _ => None,
+        let (pushed_repository, untagged) = match &command.body {
+            Some(Body::PutManifest(put)) => (Some(put.repository.clone()), UntaggedPush::of(put)),
+            _ => (None, None),
         };
         if pushed_repository.is_some()
             && let Err(error) = self.node.check_free_space()
@@ -125,7 +127,16 @@ impl Proposer {
             Some(repository) => self.wait_logged(outcome.index, &repository).await,
             None => true,
         };
-        if logged && self.wait_visible(outcome.index).await {
+        let skips_partial_leases = matches!(outcome.result, Some(Outcome::Done(_)))
+            && untagged.is_some_and(|push| {
+                matches!(push.affects_local_reads(&self.node.view()), Ok(false))
+            });
+        let min_coverage = if skips_partial_leases {
+            Coverage::Full
+        } else {
+            Coverage::Partial
+        };
+        if logged && self.wait_visible(outcome.index, min_coverage).await {
             Proposed::Decided(outcome)
         } else {
             Proposed::Unknown
@@ -205,17 +216,22 @@ impl Proposer {
         }
     }
 
-    /// Waits until every node that may hold a read lease has applied `index`, or its lease has
-    /// expired. Returns `false` if this node loses leadership first. The next leader waits again.
-    async fn wait_visible(&self, index: u64) -> bool {
+    /// Waits until every node that may hold a read lease with at least `min_coverage` has applied
+    /// `index`, or that lease has expired. Returns `false` if this node loses leadership first. The
+    /// next leader waits again.
+    pub(in crate::consensus) async fn wait_visible(
+        &self,
+        index: u64,
+        min_coverage: Coverage,
+    ) -> bool {
         // The wait is tied to a term, and restarts if this node is re-elected.
-        let mut wait = (0, PendingWrite::new(index));
+        let mut wait = (0, PendingWrite::new(index, min_coverage));
         loop {
             let Some(leadership) = self.leader.leadership() else {
                 return false;
             };
             if wait.0 != leadership.term {
-                wait = (leadership.term, PendingWrite::new(index));
+                wait = (leadership.term, PendingWrite::new(index, min_coverage));
             }
             let mut applied_changes = leadership.applied_changes.subscribe();
             let mut leader = self.node.leader_changes();

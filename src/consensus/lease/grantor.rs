@@ -3,7 +3,8 @@
 //!
 //! A node with a read lease, called *fresh*, serves reads without asking the leader. A write is
 //! therefore acknowledged only once each such node has applied it or its lease has expired
-//! (invariant A9). This module determines which nodes a write must wait for.
+//! (invariant A9). This module determines which nodes a write must wait for. An untagged push does
+//! not wait for a partial lease.
 //!
 //! A grant names the log index that the node must apply to use it. The grant is recorded before
 //! that index is known, and until then delays every write. It is timestamped no earlier than the
@@ -11,11 +12,12 @@
 //! differ by up to 11%.
 //!
 //! The record covers one term. Any node may also hold a lease from an earlier leader, for a period
-//! that the `inherited` module bounds.
+//! that the `inherited` module bounds. Such a lease counts as a full one.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::time::Duration;
 
+use crate::consensus::lease::coverage::Coverage;
 use crate::model::fault::Fault;
 use crate::model::topology::NodeId;
 
@@ -56,6 +58,7 @@ struct Follower {
 #[derive(Debug)]
 struct Grant {
     id: GrantId,
+    coverage: Coverage,
     granted_at: Duration,
     /// The index that the holder must apply to use the lease, or 0 until it is known.
     index: u64,
@@ -101,7 +104,7 @@ impl Grants {
 
     /// Records that `node` is about to be granted a lease. Returns `None` if the node is being
     /// removed, or if it delayed a write or is far behind and has not caught up yet.
-    pub fn begin(&mut self, node: NodeId, now: Duration) -> Option<GrantId> {
+    pub fn begin(&mut self, node: NodeId, coverage: Coverage, now: Duration) -> Option<GrantId> {
         let needed = self.min_applied(now);
         let follower = self.nodes.entry(node).or_default();
         follower.has_released = false;
@@ -115,6 +118,7 @@ impl Grants {
         let id = GrantId(self.last_grant_id);
         follower.grants.push(Grant {
             id,
+            coverage,
             granted_at: now,
             index: 0,
         });
@@ -125,7 +129,7 @@ impl Grants {
     pub fn fresh_until(&self, node: NodeId) -> Duration {
         let follower = self.nodes.get(&node);
         follower.map_or(self.inherited_until, |follower| {
-            follower.fresh_without(u64::MAX, self.inherited_until)
+            follower.fresh_without(u64::MAX, Coverage::Partial, self.inherited_until)
         })
     }
 
@@ -135,7 +139,7 @@ impl Grants {
         let inherited_until = self.inherited_until;
         let follower = self.nodes.entry(node).or_default();
         follower.is_revoked = true;
-        follower.fresh_without(u64::MAX, inherited_until)
+        follower.fresh_without(u64::MAX, Coverage::Partial, inherited_until)
     }
 
     /// Completes a grant with the `index` that `node` must apply, or cancels it if that is `None`.
@@ -195,7 +199,8 @@ impl Grants {
             if follower.has_released || follower.applied >= write.index {
                 continue;
             }
-            let fresh_until = follower.fresh_without(write.index, self.inherited_until);
+            let fresh_until =
+                follower.fresh_without(write.index, write.min_coverage, self.inherited_until);
             if now < fresh_until && !Fault::AcknowledgesBeforeVisible.is_injected() {
                 write.waited_for.insert(*node);
                 recheck_at = recheck_at.max(Some(fresh_until));
@@ -214,14 +219,17 @@ impl Grants {
 #[derive(Debug)]
 pub struct PendingWrite {
     index: u64,
+    min_coverage: Coverage,
     waited_for: BTreeSet<NodeId>,
     late: BTreeSet<NodeId>,
 }
 
 impl PendingWrite {
-    pub fn new(index: u64) -> PendingWrite {
+    /// The write waits for the leases with at least `min_coverage`.
+    pub fn new(index: u64, min_coverage: Coverage) -> PendingWrite {
         PendingWrite {
             index,
+            min_coverage,
             waited_for: BTreeSet::new(),
             late: BTreeSet::new(),
         }
@@ -234,10 +242,21 @@ impl PendingWrite {
 }
 
 impl Follower {
-    /// Returns until when this node may hold a lease without having applied `index`.
-    fn fresh_without(&self, index: u64, inherited_until: Duration) -> Duration {
+    /// Returns until when this node may hold a lease with at least `min_coverage`, without having
+    /// applied `index`.
+    fn fresh_without(
+        &self,
+        index: u64,
+        min_coverage: Coverage,
+        inherited_until: Duration,
+    ) -> Duration {
+        let is_covering = |grant: &&Grant| {
+            min_coverage == Coverage::Partial
+                || grant.coverage == Coverage::Full && !Fault::SkipsFullLeases.is_injected()
+        };
         let below = self.grants.iter().filter(|grant| grant.index < index);
         below
+            .filter(is_covering)
             .map(|grant| grant.granted_at)
             .fold(inherited_until, Duration::max)
             + MAX_LEASE_DURATION
@@ -246,6 +265,7 @@ impl Follower {
 
 #[cfg(test)]
 mod tests {
+    use super::Coverage::{Full, Partial};
     use super::*;
 
     const A: NodeId = NodeId(1);
@@ -262,13 +282,13 @@ mod tests {
     }
 
     fn grant(grants: &mut Grants, node: NodeId, now: Duration, index: u64) {
-        let id = grants.begin(node, now).unwrap();
+        let id = grants.begin(node, Full, now).unwrap();
         grants.finish(node, id, Some(index));
     }
 
     /// Checks whether a new write at `index` is visible on `nodes`. `now` is in milliseconds.
     fn check(grants: &mut Grants, index: u64, nodes: &[NodeId], now: u64) -> Result<(), Duration> {
-        grants.check_visible(&mut PendingWrite::new(index), nodes, ms(now))
+        grants.check_visible(&mut PendingWrite::new(index, Partial), nodes, ms(now))
     }
 
     #[test]
@@ -302,9 +322,35 @@ mod tests {
     }
 
     #[test]
+    fn untagged_push_waits_only_for_full_leases() {
+        let mut grants = established_grants();
+        grant(&mut grants, A, ms(10_000), 6);
+        let partial = grants.begin(A, Partial, ms(10_500)).unwrap();
+        let mut untagged = PendingWrite::new(7, Full);
+        let waiting = grants.check_visible(&mut untagged, &[A], ms(10_600));
+        assert_eq!(waiting, Err(ms(12_500)), "for the earlier full lease");
+        grants.finish(A, partial, Some(6));
+        let mut untagged = PendingWrite::new(8, Full);
+        let waiting = grants.check_visible(&mut untagged, &[A], ms(12_500));
+        assert_eq!(waiting, Ok(()));
+        assert_eq!(untagged.late().count(), 0);
+        assert_eq!(check(&mut grants, 9, &[A], 12_500), Err(ms(13_000)));
+        assert_eq!(grants.fresh_until(A), ms(13_000));
+    }
+
+    #[test]
+    fn untagged_push_waits_for_inherited_leases() {
+        let mut grants = Grants::new(ms(10_000));
+        assert!(grants.begin(A, Partial, ms(10_100)).is_some());
+        let mut untagged = PendingWrite::new(7, Full);
+        let waiting = grants.check_visible(&mut untagged, &[A], ms(10_200));
+        assert_eq!(waiting, Err(ms(12_500)));
+    }
+
+    #[test]
     fn pending_grant_blocks_every_write() {
         let mut grants = established_grants();
-        let id = grants.begin(A, ms(10_000)).unwrap();
+        let id = grants.begin(A, Full, ms(10_000)).unwrap();
         assert_eq!(check(&mut grants, 7, &[A], 10_000), Err(ms(12_500)));
         grants.finish(A, id, None);
         assert_eq!(check(&mut grants, 7, &[A], 10_000), Ok(()));
@@ -320,7 +366,7 @@ mod tests {
     #[test]
     fn late_node_gets_no_lease_until_caught_up() {
         let mut grants = established_grants();
-        let mut write = PendingWrite::new(7);
+        let mut write = PendingWrite::new(7, Partial);
         grant(&mut grants, A, ms(10_000), 6);
         let waiting = grants.check_visible(&mut write, &[A], ms(10_001));
         assert_eq!(waiting, Err(ms(12_500)));
@@ -328,11 +374,11 @@ mod tests {
         assert_eq!(write.late().collect::<Vec<_>>(), [&A], "once");
         assert_eq!(grants.check_visible(&mut write, &[A], ms(12_501)), Ok(()));
         assert_eq!(write.late().count(), 1);
-        assert_eq!(grants.begin(A, ms(12_501)), None);
+        assert_eq!(grants.begin(A, Full, ms(12_501)), None);
         grants.record_applied(A, 6);
-        assert_eq!(grants.begin(A, ms(12_502)), None);
+        assert_eq!(grants.begin(A, Full, ms(12_502)), None);
         grants.record_applied(A, 7);
-        assert!(grants.begin(A, ms(12_503)).is_some());
+        assert!(grants.begin(A, Full, ms(12_503)).is_some());
     }
 
     #[test]
@@ -349,10 +395,10 @@ mod tests {
     fn lagging_node_gets_lease_if_no_write_waited() {
         let mut grants = established_grants();
         for index in 7..20 {
-            let mut write = PendingWrite::new(index);
+            let mut write = PendingWrite::new(index, Partial);
             assert_eq!(grants.check_visible(&mut write, &[A], ms(10_000)), Ok(()));
         }
-        assert!(grants.begin(A, ms(10_001)).is_some());
+        assert!(grants.begin(A, Full, ms(10_001)).is_some());
     }
 
     #[test]
@@ -361,7 +407,7 @@ mod tests {
         assert_eq!(grants.revoke(B), ms(11_500), "inherited lease");
         grant(&mut grants, A, ms(10_000), 6);
         assert_eq!(grants.revoke(A), ms(12_500));
-        assert_eq!(grants.begin(A, ms(10_100)), None);
+        assert_eq!(grants.begin(A, Full, ms(10_100)), None);
         assert_eq!(grants.revoke(A), ms(12_500), "the expiry does not move");
     }
 
@@ -375,11 +421,12 @@ mod tests {
             grants.record_own_applied(ms(now), now);
             grants.record_applied(A, now - 3_000);
             if now % 500 == 0
-                && let Some(id) = grants.begin(A, ms(now))
+                && let Some(id) = grants.begin(A, Full, ms(now))
             {
                 grants.finish(A, id, Some(now));
             }
-            let write = grants.check_visible(&mut PendingWrite::new(now + 1), &[A], ms(now));
+            let write =
+                grants.check_visible(&mut PendingWrite::new(now + 1, Partial), &[A], ms(now));
             waited += u32::from(write.is_err());
         }
         assert!(
@@ -387,7 +434,7 @@ mod tests {
             "writes wait only until the lag is detected: {waited}"
         );
         grants.record_applied(A, 39_900);
-        assert!(grants.begin(A, ms(40_000)).is_some());
+        assert!(grants.begin(A, Full, ms(40_000)).is_some());
     }
 
     #[test]

@@ -1,12 +1,16 @@
 //! The read lease that this node holds: the leader's promise not to acknowledge a write before this
 //! node has applied it. While it is valid the node is *fresh*: its state contains every
-//! acknowledged write (invariant A9). Callers pass in the time, which must include system suspend.
+//! acknowledged write that the lease covers (invariant A9). Callers pass in the time, which must
+//! include system suspend.
 //!
 //! A lease runs from the moment its request was *sent*, and takes effect only once the index in the
 //! response has been applied. A read takes the deadline before it opens its view, and is consistent
 //! only if that same deadline has not passed when the read finishes.
 
 use std::time::Duration;
+
+use crate::consensus::lease::coverage::Coverage;
+use crate::model::fault::Fault;
 
 /// How long a lease lasts. The leader assumes 2.5 s, to allow for clock drift.
 const LEASE_DURATION: Duration = Duration::from_secs(2);
@@ -19,6 +23,8 @@ const RETRY_DELAY: Duration = Duration::from_millis(500);
 pub struct HeldLease {
     /// When the lease expires, or zero if there is none.
     deadline: Duration,
+    /// When the latest full lease expires. This is never after `deadline`.
+    full_deadline: Duration,
     /// The last time that this node was known to have every acknowledged write, or its start time.
     confirmed_at: Duration,
     /// When the leader last responded with a read index.
@@ -31,6 +37,7 @@ impl HeldLease {
     pub fn new(started_at: Duration) -> HeldLease {
         HeldLease {
             deadline: Duration::ZERO,
+            full_deadline: Duration::ZERO,
             confirmed_at: started_at,
             leader_responded_at: None,
             leader_failed_at: None,
@@ -38,9 +45,12 @@ impl HeldLease {
         }
     }
 
-    /// Returns when the lease expires.
-    pub fn deadline(&self) -> Duration {
-        self.deadline
+    /// Returns until when this node has a lease with at least the `needed` coverage.
+    pub fn deadline(&self, needed: Coverage) -> Duration {
+        match needed {
+            Coverage::Full => self.full_deadline,
+            Coverage::Partial => self.deadline,
+        }
     }
 
     pub fn is_fresh(&self, now: Duration) -> bool {
@@ -48,9 +58,12 @@ impl HeldLease {
     }
 
     /// Extends the lease, after applying the response to a lease request sent at `sent_at`.
-    pub fn renew(&mut self, sent_at: Duration) {
+    pub fn renew(&mut self, sent_at: Duration, coverage: Coverage) {
         if !self.is_released {
             self.deadline = self.deadline.max(sent_at + LEASE_DURATION);
+            if coverage == Coverage::Full || Fault::TrustsPartialLeases.is_injected() {
+                self.full_deadline = self.full_deadline.max(sent_at + LEASE_DURATION);
+            }
         }
         self.record_confirmed(sent_at);
     }
@@ -72,6 +85,7 @@ impl HeldLease {
     /// Invalidates the lease until the next renewal. Called after a snapshot is installed.
     pub fn invalidate(&mut self) {
         self.deadline = Duration::ZERO;
+        self.full_deadline = Duration::ZERO;
     }
 
     pub fn is_released(&self) -> bool {
@@ -103,6 +117,7 @@ impl HeldLease {
 
 #[cfg(test)]
 mod tests {
+    use super::Coverage::{Full, Partial};
     use super::*;
 
     fn ms(ms: u64) -> Duration {
@@ -113,7 +128,7 @@ mod tests {
     fn lease_starts_when_request_is_sent() {
         let mut lease = HeldLease::new(ms(1_000));
         assert!(!lease.is_fresh(ms(1_000)));
-        lease.renew(ms(1_500));
+        lease.renew(ms(1_500), Full);
         assert!(lease.is_fresh(ms(3_499)));
         assert!(!lease.is_fresh(ms(3_500)));
     }
@@ -121,10 +136,21 @@ mod tests {
     #[test]
     fn older_response_does_not_shorten_lease() {
         let mut lease = HeldLease::new(ms(0));
-        lease.renew(ms(1_500));
-        lease.renew(ms(1_000));
-        assert_eq!(lease.deadline(), ms(3_500));
+        lease.renew(ms(1_500), Full);
+        lease.renew(ms(1_000), Full);
+        assert_eq!(lease.deadline(Full), ms(3_500));
         assert_eq!(lease.confirmed_at(), ms(1_500));
+    }
+
+    #[test]
+    fn partial_lease_does_not_extend_full_lease() {
+        let mut lease = HeldLease::new(ms(0));
+        lease.renew(ms(1_000), Full);
+        lease.renew(ms(1_500), Partial);
+        assert_eq!(lease.deadline(Full), ms(3_000));
+        assert_eq!(lease.deadline(Partial), ms(3_500));
+        lease.invalidate();
+        assert_eq!(lease.deadline(Full), ms(0));
     }
 
     #[test]
@@ -138,7 +164,7 @@ mod tests {
     #[test]
     fn invalidation_keeps_confirmation_time() {
         let mut lease = HeldLease::new(ms(0));
-        lease.renew(ms(1_500));
+        lease.renew(ms(1_500), Full);
         lease.invalidate();
         assert!(!lease.is_fresh(ms(1_501)));
         assert_eq!(lease.confirmed_at(), ms(1_500));
@@ -149,7 +175,7 @@ mod tests {
         let mut lease = HeldLease::new(ms(0));
         lease.release();
         assert!(lease.is_released(), "renewal must stop");
-        lease.renew(ms(1_500));
+        lease.renew(ms(1_500), Full);
         assert!(!lease.is_fresh(ms(1_501)));
     }
 

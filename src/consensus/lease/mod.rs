@@ -2,6 +2,7 @@
 //! leader (A9). Each node holds a lease, the leader grants them, and a new leader must respect the
 //! leases that it inherits.
 
+pub(super) mod coverage;
 pub(super) mod downtime;
 pub(super) mod grantor;
 pub(super) mod holder;

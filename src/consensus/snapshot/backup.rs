@@ -10,6 +10,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 
 use crate::consensus::error::Error;
+use crate::consensus::lease::coverage::Coverage;
 use crate::consensus::node::{RaftNode, STALLED};
 use crate::consensus::read::ReadPath;
 use crate::consensus::snapshot::free_space;
@@ -45,7 +46,7 @@ pub(crate) async fn take_snapshot(
 ) -> Result<OpenSnapshot, Error> {
     let deadline = Instant::now() + timeout;
     let take = async {
-        let read = reads.read(View::applied_index).await?;
+        let read = reads.read(Coverage::Full, View::applied_index).await?;
         let snapshot = wait_for_snapshot(node, read.value, deadline).await?;
         Ok(OpenSnapshot {
             staleness: read.staleness,

@@ -5,6 +5,9 @@
 //! so a receiver that rejects everything, as Flux does with a wrong token, loses nothing. An event
 //! that was accepted just before a failover is sent again with the same number.
 //!
+//! An event is sent only once every fresh node has applied it. Such a node does not ask the leader
+//! about a missing tag, so a receiver that pulls the tag would otherwise get 404 (A9).
+//!
 //! A *rejection* is a response that refuses the payload itself (HTTP 400, 413 or 422). Every other
 //! failure holds back all later events. The `NoteDelivery` command stores the position, and a
 //! `Trouble` record of the failed attempts.
@@ -62,6 +65,7 @@ pub(super) fn spawn(metadata: &Metadata, tasks: &Tasks, webhook: Webhook) -> Dro
                 },
                 updates,
                 later: LaterEvents::default(),
+                visible_end: 0,
             };
             tokio::select! {
                 () = sender.run() => {}
@@ -96,6 +100,8 @@ struct Sender<'a> {
     progress: Progress,
     updates: watch::Sender<Progress>,
     later: LaterEvents,
+    /// Every fresh node has applied the events below this number.
+    visible_end: u64,
 }
 
 impl Sender<'_> {
@@ -158,9 +164,16 @@ impl Sender<'_> {
         }
     }
 
-    /// Returns false if another node may be the leader, or if the webhook has changed and this
-    /// sender is being replaced.
-    fn may_send(&self) -> io::Result<bool> {
+    /// Waits until every fresh node has applied event `number`. Returns false if another node may be
+    /// the leader, or if the webhook has changed and this sender is being replaced.
+    async fn may_send(&mut self, number: u64) -> io::Result<bool> {
+        if number >= self.visible_end {
+            let end = self.metadata.view().event_range()?.end;
+            if !self.metadata.wait_visible().await? {
+                return Ok(false);
+            }
+            self.visible_end = end;
+        }
         let stored = self.metadata.view().webhook(&self.webhook.name)?;
         let index = stored.map(|stored| stored.settings.index);
         let is_leader = self.metadata.is_leader() && self.metadata.is_fresh();
@@ -173,7 +186,7 @@ impl Sender<'_> {
         number: u64,
         payload: &RequestBody,
     ) -> Result<Duration, consensus::Error> {
-        if !self.may_send()? {
+        if !self.may_send(number).await? {
             return Ok(STATE_RETRY_DELAY);
         }
         let name = &self.webhook.name;
@@ -216,7 +229,7 @@ impl Sender<'_> {
     ) -> io::Result<Duration> {
         self.later.untried = self.later.untried.max(number + 1);
         while let (later, Some(payload)) = self.find_event(self.later.untried).await? {
-            if !self.may_send()? {
+            if !self.may_send(later).await? {
                 return Ok(STATE_RETRY_DELAY);
             }
             let attempt = self.endpoint.post(later, &payload).await;

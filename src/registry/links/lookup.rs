@@ -7,6 +7,9 @@
 //!
 //! Invariants: a peer's response is ignored if the peer has not applied a delete that this node
 //! knows. A peer that does not respond has not denied having the link.
+//!
+//! A partial lease does not cover untagged pushes, so this node may lack their links. If a miss
+//! fails the request, it catches up with the leader while it asks the peers.
 
 use std::io;
 use std::sync::Arc;
@@ -137,6 +140,7 @@ impl Links {
         stall: &mut Option<io::Error>,
     ) -> Result<LinkLookup, Error> {
         let (mut sizes, mut unresponsive, mut is_refreshed) = (Vec::new(), Vec::new(), false);
+        let mut has_partial_lease = false;
         for digest in digests {
             let view = self.node.view();
             if view.is_blob_linked(repository, digest)? {
@@ -145,7 +149,10 @@ impl Links {
             }
             // A recent delete may have ended a local link. This is free while the state is fresh.
             if !std::mem::replace(&mut is_refreshed, true) {
-                self.node.metadata.refresh().await;
+                has_partial_lease = self.node.metadata.has_partial_lease();
+                if !has_partial_lease {
+                    self.node.metadata.full_refresh().await;
+                }
             }
             match self.renew(repository, digest).await {
                 Err(error) if Stalled::is(&error) => {
@@ -167,6 +174,11 @@ impl Links {
                 unresponsive,
             });
         }
+        let catch_up = (has_partial_lease && matches!(asked, Asked::All)).then(|| {
+            let metadata = self.node.metadata.clone();
+            let refresh = async move { metadata.full_refresh().await };
+            self.node.tasks.spawn(refresh)
+        });
         let digest_strings: Vec<String> = unresolved.iter().map(|(_, name)| name.clone()).collect();
         let peers = match asked {
             Asked::All => self
@@ -196,6 +208,16 @@ impl Links {
                 if self.is_confirmed_by(repository, &digests[*position], &stat)? {
                     sizes[*position].get_or_insert(stat.size);
                 }
+            }
+        }
+        if let Some(catch_up) = catch_up.filter(|_| sizes.contains(&None)) {
+            catch_up.await.map_err(Error::internal)?;
+        }
+        // The entries that were applied in the meantime may have linked a blob.
+        let view = self.node.view();
+        for (size, digest) in sizes.iter_mut().zip(digests) {
+            if size.is_none() && view.is_blob_linked(repository, digest)? {
+                *size = view.blob_size(digest)?;
             }
         }
         Ok(LinkLookup {

@@ -278,6 +278,10 @@ impl ManifestWriter {
         let is_fetched = actor.is_from_upstream;
         let readable = self.readable_blobs(&name, &manifest, (&actor, is_recommit), budget);
         let (mut present, absent) = readable.await?;
+        // An untagged push in another region may have just stored the manifest.
+        if manifest.blobs.iter().any(Descriptor::is_foreign) {
+            self.node.metadata.full_refresh().await;
+        }
         self.match_stored_foreign_layers(&digest, &manifest, &mut present)?;
         // Under `sparse=allow`, a source that was just deleted would be copied without its blobs.
         if let Some(source) = &actor.copied_from

@@ -11,6 +11,8 @@ pub(crate) struct ClientRequest {
     /// The address that `anonymous-from` matches.
     pub address: Option<IpAddr>,
     pub is_head: bool,
+    /// Set for the HEAD request with which containerd checks content that it is about to push.
+    pub uploads_if_missing: bool,
     /// If set, a manifest read does not count as a pull.
     pub is_probe: bool,
     /// Set for a drill's read of a real image. It leaves only a pull record, contacts no upstream,

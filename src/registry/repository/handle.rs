@@ -215,8 +215,8 @@ impl Repository {
         self.admitted_by == AdmittedBy::Network
     }
 
-    /// Returns whether this is a HEAD request with a token that was requested for a push. A miss
-    /// only makes its client push.
+    /// Returns whether this is a HEAD request with a token that was requested for a push, as
+    /// clients send before they push a manifest.
     pub(super) fn is_push_check(&self) -> bool {
         self.client.is_head
             && self.principal.scopes.is_some()

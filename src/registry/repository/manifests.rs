@@ -1,6 +1,7 @@
 //! The manifest, tag and referrer operations of a [`Repository`].
 //!
-//! Reads use local state. A pull's miss is reported only after the leader has confirmed it (F3).
+//! Reads use local state (F3). The read lease proves that a tag is missing, whereas a pull by digest
+//! reports a miss only after the leader has confirmed it (A19).
 //!
 //! A repository with an upstream is a pull-through cache, and its `Origin` is the repository that
 //! it caches. Such a cache also accepts pushes if its upstream is configured as open.
@@ -51,7 +52,7 @@ impl Repository {
     }
 
     /// Reads a stored manifest. A hit needs no leader, unless tag reads are linearizable. A miss
-    /// does, except in the check before a push, for which the read lease suffices.
+    /// does, unless the read lease suffices for it (A19).
     pub(crate) async fn read_manifest(
         &self,
         reference: &Reference,
@@ -62,15 +63,34 @@ impl Repository {
             Reference::Digest(digest) => view.manifest(&self.name, digest),
         };
         let metadata = self.registry.metadata();
-        let is_tag = matches!(reference, Reference::Tag(_));
-        let read = if is_tag && self.registry.view().reads_are_linearizable(&self.name)? {
-            metadata.confirmed_read(budget, query).await?
-        } else {
-            metadata.read(query).await?
+        let (read, proves_miss) = match reference {
+            Reference::Tag(_) if self.registry.view().reads_are_linearizable(&self.name)? => {
+                (metadata.confirmed_read(budget, query).await?, true)
+            }
+            Reference::Tag(_) => {
+                let read = metadata.read(query).await?;
+                // A cache's tag may have just been fetched by another region, for this request.
+                let proves_miss = read.value.is_none()
+                    && (self.is_push_check()
+                        || self.registry.view().upstream_of(&self.name)?.is_none());
+                (read, proves_miss)
+            }
+            // A wrong 404 only makes this client push the manifest again.
+            Reference::Digest(_) if self.is_push_check() && self.client.uploads_if_missing => {
+                (metadata.read(query).await?, true)
+            }
+            // Other clients also send this request for an untagged manifest that they have pushed.
+            Reference::Digest(digest)
+                if self.is_push_check()
+                    && !self.registry.view().has_manifest(&self.name, digest)? =>
+            {
+                (metadata.full_read(query).await?, true)
+            }
+            Reference::Digest(_) => (metadata.read(query).await?, false),
         };
         let (value, staleness) = match read.value {
             Some(value) => (Some(value), read.staleness),
-            None if self.is_push_check() && read.staleness.is_none() => (None, None),
+            None if proves_miss && read.staleness.is_none() => (None, None),
             None => (metadata.confirm(budget, query).await?, None),
         };
         let value = value.ok_or(Error::ManifestUnknown)?;
@@ -394,12 +414,13 @@ impl Repository {
                 Reference::Digest(digest) => Some(digest.clone()),
                 Reference::Tag(tag) => view.tag(&self.name, tag)?,
             };
-            return match digest {
-                Some(digest) if view.has_all_parts(&self.name, &digest)? => {
-                    Ok(Lookup::Stored(None))
-                }
-                _ => Err(Error::ManifestUnknown),
-            };
+            let digest = digest.ok_or(Error::ManifestUnknown)?;
+            let is_complete = |view: &View| view.has_all_parts(&self.name, &digest);
+            // An untagged push may have added the manifest, or one of its parts.
+            if is_complete(&view)? || self.registry.metadata().full_read(is_complete).await?.value {
+                return Ok(Lookup::Stored(None));
+            }
+            return Err(Error::ManifestUnknown);
         }
         let Some(origin) = cache.origin_of(&self.name)? else {
             return Ok(Lookup::Stored(None));

@@ -89,7 +89,7 @@ pub async fn find_confirmed<T>(
     subject: impl std::fmt::Display,
     lookup: impl Fn(&View) -> io::Result<Option<T>>,
 ) -> Result<(T, Option<u64>), ApiError> {
-    let read = api.metadata.read(&lookup).await?;
+    let read = api.metadata.full_read(&lookup).await?;
     let staleness = read.staleness.map(milliseconds);
     if let Some(found) = read.value {
         return Ok((found, staleness));

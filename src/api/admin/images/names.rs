@@ -44,7 +44,7 @@ async fn look_up(
         .parse()
         .map_err(invalid_image)?;
     caller.require_current_permissions()?;
-    api.metadata.read(|_| Ok(())).await?;
+    api.metadata.full_read(|_| Ok(())).await?;
     let (principal, now_ms, typed) = (caller.principal.clone(), caller.now_ms(), name.clone());
     let walk = api.walk(move |view| {
         Catalog {

@@ -72,7 +72,7 @@ async fn list(
 ) -> ApiResult<Repositories> {
     let page = parse_query(query, IMAGE_HINT)?;
     let limit = page_size(page.limit, MAX_PAGE_SIZE);
-    let read = api.metadata.read(|_| Ok(())).await?;
+    let read = api.metadata.full_read(|_| Ok(())).await?;
     let (principal, now_ms) = (caller.principal.clone(), caller.now_ms());
     let search = page.search.unwrap_or_default().to_lowercase();
     let has_accounts = api.login.has_accounts();

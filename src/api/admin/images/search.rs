@@ -76,7 +76,7 @@ async fn search(
 ) -> ApiResult<WithUsers<SearchResults>> {
     caller.require_current_permissions()?;
     let query = parse(parse_query(params, HINT)?)?;
-    let read = api.metadata.read(|_| Ok(())).await?;
+    let read = api.metadata.full_read(|_| Ok(())).await?;
     let staleness_ms = read.staleness.map(milliseconds);
     let (principal, now_ms) = (caller.principal.clone(), caller.now_ms());
     let walked = api.walk(move |view| {
