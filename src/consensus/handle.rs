@@ -24,6 +24,7 @@ use crate::consensus::lease::coverage::Coverage;
 use crate::consensus::membership::join::Admission;
 use crate::consensus::membership::migration::Migration;
 use crate::consensus::node::RaftNode;
+use crate::consensus::pull_rounds::PullRounds;
 use crate::consensus::raft::compaction::Compactor;
 use crate::consensus::raft::server::RaftServer;
 use crate::consensus::read::{Read, ReadPath};
@@ -81,6 +82,7 @@ pub(super) struct Components {
     pub snapshot_server: Arc<SnapshotServer>,
     pub snapshot_sender: Arc<SnapshotSender>,
     pub lost_blobs: Mutex<LostBlobs>,
+    pub pull_rounds: PullRounds,
     pub findings: Findings,
 }
 

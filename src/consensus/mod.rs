@@ -39,6 +39,7 @@ pub(crate) mod membership;
 pub(crate) mod node;
 pub(crate) mod offline;
 mod open;
+mod pull_rounds;
 pub(crate) mod raft;
 mod read;
 pub(crate) mod repair;

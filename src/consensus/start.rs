@@ -321,6 +321,7 @@ impl Metadata {
 
         let inner = share(Components {
             lost_blobs: Default::default(),
+            pull_rounds: Default::default(),
             findings: Findings::new(node.identity.region().clone(), node.identity.node()),
             admission: Arc::new(Admission {
                 node: node.clone(),

@@ -17,7 +17,7 @@ impl Metadata {
     /// Makes every node that serves clients report its pulls. Returns the period for which all
     /// pulls are then known, so that an image without any can be considered idle.
     ///
-    /// Returns `None` if a node does not answer in time.
+    /// Returns `None` if a node does not answer in time. Concurrent callers share rounds.
     pub(crate) async fn collect_pulls(&self) -> Option<PullCoverage> {
         let collect = async {
             let (at_ms, mut applied) = (self.wall_ms(), self.applied());
@@ -30,7 +30,8 @@ impl Metadata {
                 applied.changed().await.ok()?;
             }
         };
-        tokio::time::timeout(COLLECT_TIMEOUT, collect).await.ok()?
+        let round = async { tokio::time::timeout(COLLECT_TIMEOUT, collect).await.ok()? };
+        self.inner.pull_rounds.share(Box::pin(round)).await
     }
 
     /// Periodically calls `collect` on a blocking thread, and writes the command that it returns,
