@@ -369,6 +369,7 @@ impl ManifestWriter {
     ) -> Result<Committed, Error> {
         let is_recommit = push.command.again;
         let is_pull = push.command.fetched && !is_recommit;
+        let mut initial = PushReceipts::default();
         loop {
             let wait = if is_pull {
                 Wait::Within(Budget::new(CACHE_RECEIPT_TIMEOUT))
@@ -377,7 +378,7 @@ impl ManifestWriter {
             } else {
                 Wait::WhileProgressing(&mut budget)
             };
-            let (known, blobs) = (PushReceipts::default(), &push.present);
+            let (known, blobs) = (initial.clone(), &push.present);
             let gather = self
                 .replicator
                 .gather_receipts(known, &push.name, blobs, push.index, ack, wait);
@@ -402,6 +403,7 @@ impl ManifestWriter {
                     under_replicated,
                 });
             }
+            initial = PushReceipts::for_renewal();
         }
     }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::stream::FuturesUnordered;
-use futures_util::{StreamExt, stream};
+use futures_util::{Stream, StreamExt, stream};
 use tokio::time::Instant;
 
 use crate::model::oci::{Descriptor, Digest, RepositoryName};
@@ -77,6 +77,8 @@ pub(super) struct PushReceipts {
     by_blob: BTreeMap<Digest, BTreeMap<NodeId, Receipt>>,
     /// Set if too few regions can store the blobs and the policy accepts the push anyway.
     pub under_replicated: Option<UnderReplicated>,
+    /// Set if the push waits for every peer that it asks, even once it has enough receipts.
+    awaits_all_peers: bool,
 }
 
 /// The replica count of a push's least replicated blob, and the required count.
@@ -98,6 +100,15 @@ impl UnderReplicated {
 }
 
 impl PushReceipts {
+    /// Starts over after the state machine has rejected a push's receipts. The nearest peer may issue
+    /// invalid ones again, so the push also waits for the others.
+    pub fn for_renewal() -> PushReceipts {
+        PushReceipts {
+            awaits_all_peers: true,
+            ..PushReceipts::default()
+        }
+    }
+
     fn add(&mut self, receipt: Receipt) {
         if let Ok(digest) = receipt.digest.parse() {
             let by_node = self.by_blob.entry(digest).or_default();
@@ -105,11 +116,12 @@ impl PushReceipts {
         }
     }
 
-    /// Adds the receipts `from_peers`, unless the running transfers of `blobs` satisfy `is_complete`
-    /// first. A transfer that is about to finish delivers its receipt sooner than a peer can respond.
+    /// Adds the responses `from_peers` and the receipts of the running transfers of `blobs`, until
+    /// they satisfy `is_complete` or all peers have responded. A distant peer thus delays no push that
+    /// can do without it.
     async fn add_remote(
         &mut self,
-        from_peers: impl Future<Output = Vec<Receipt>>,
+        from_peers: impl Stream<Item = Vec<Receipt>>,
         transfers: &Transfers,
         blobs: &[Descriptor],
         is_complete: impl Fn(&PushReceipts) -> bool,
@@ -122,22 +134,23 @@ impl PushReceipts {
             }
         }
         let mut from_peers = std::pin::pin!(from_peers);
-        let found = loop {
+        loop {
             for blob in blobs {
                 for receipt in transfers.take_receipts(&blob.digest) {
                     self.add(receipt);
                 }
             }
-            if is_complete(self) {
+            if is_complete(self) && !self.awaits_all_peers {
                 return;
             }
-            tokio::select! {
-                found = &mut from_peers => break found,
-                Some(()) = running.next() => {}
+            let response = tokio::select! {
+                response = from_peers.next() => response,
+                Some(()) = running.next() => continue,
+            };
+            let Some(found) = response else { return };
+            for receipt in found {
+                self.add(receipt);
             }
-        };
-        for receipt in found {
-            self.add(receipt);
         }
     }
 
@@ -268,7 +281,7 @@ impl Replicator {
             let mut missing = lacking_receipts(&receipts);
             if !missing.is_empty() {
                 let is_complete = |receipts: &PushReceipts| lacking_receipts(receipts).is_empty();
-                let from_peers = Box::pin(self.peer_receipts(&missing, &regions, &target));
+                let from_peers = self.peer_receipts(&missing, &regions, &target);
                 receipts
                     .add_remote(from_peers, &self.transfers, &missing, is_complete)
                     .await;
@@ -401,12 +414,14 @@ impl Replicator {
 
     /// Asks the responsive eligible peers for receipts, with one request per peer. A peer with
     /// failing storage may be slow to respond, so it is asked only if the push cannot do without it.
-    async fn peer_receipts(
+    ///
+    /// Yields the receipts of each peer as they arrive.
+    fn peer_receipts(
         &self,
         blobs: &[Descriptor],
         regions: &BTreeMap<NodeId, RegionName>,
         target: &ReplicaTarget,
-    ) -> Vec<Receipt> {
+    ) -> impl Stream<Item = Vec<Receipt>> {
         let digests: Vec<String> = blobs.iter().map(|blob| blob.digest.to_string()).collect();
         let peers = &self.node.peers;
         let mut targets = peers.by_distance();
@@ -417,7 +432,7 @@ impl Replicator {
         }
         // The calls outlive a push that no longer needs them, because HTTP/2 servers close a
         // connection on which many requests are canceled.
-        let mut calls = Vec::new();
+        let calls = FuturesUnordered::new();
         for node in targets {
             let (client, digests) = (peers.clone(), digests.clone());
             let call = self.node.tasks.spawn(async move {
@@ -425,23 +440,20 @@ impl Replicator {
                 client.receipts(node, request, RECEIPTS_TIMEOUT).await
             });
             calls.push(async move {
-                tokio::select! {
+                let response = tokio::select! {
                     biased;
                     response = call => response.ok().and_then(Result::ok),
                     () = peers.wait_until_unresponsive(node) => None,
-                }
+                };
+                response.unwrap_or_default().receipts
             });
         }
-        let responses = futures_util::future::join_all(calls).await;
-        let responses = responses.into_iter().flatten();
-        responses.flat_map(|response| response.receipts).collect()
+        calls
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::future::pending;
-
     use futures_util::FutureExt;
     use tokio::sync::{oneshot, watch};
 
@@ -481,7 +493,7 @@ mod tests {
         let (transfers, blobs) = (Transfers::default(), [blob()]);
         let [first, second, _stalled] = [(); 3].map(|()| start_transfer(&transfers));
         let mut receipts = PushReceipts::default();
-        let mut add = Box::pin(receipts.add_remote(pending(), &transfers, &blobs, has_two));
+        let mut add = Box::pin(receipts.add_remote(stream::pending(), &transfers, &blobs, has_two));
         assert!(add.as_mut().now_or_never().is_none());
         first.send_modify(|transfer| transfer.end(Some(receipt(2))));
         assert!(add.as_mut().now_or_never().is_none(), "one is too few");
@@ -495,7 +507,7 @@ mod tests {
         let (transfers, blobs) = (Transfers::default(), [blob()]);
         let [finished, failed, canceled] = [(); 3].map(|()| start_transfer(&transfers));
         let (respond, response) = oneshot::channel::<Vec<Receipt>>();
-        let from_peers = async { response.await.unwrap() };
+        let from_peers = stream::once(async { response.await.unwrap() });
         let mut receipts = PushReceipts::default();
         let mut add = Box::pin(receipts.add_remote(from_peers, &transfers, &blobs, has_two));
         assert!(add.as_mut().now_or_never().is_none());
@@ -506,6 +518,21 @@ mod tests {
         respond.send(vec![receipt(3)]).unwrap();
         assert!(add.now_or_never().is_some());
         assert_eq!(receipts.into_receipts(), [receipt(2), receipt(3)]);
+    }
+
+    #[test]
+    fn only_a_renewal_waits_for_a_distant_peer_that_is_not_needed() {
+        let (transfers, blobs) = (Transfers::default(), [blob()]);
+        let ends_early = |mut receipts: PushReceipts| {
+            let near = stream::iter([vec![receipt(2)], vec![receipt(3)]]);
+            let from_peers = near.chain(stream::pending());
+            let add = receipts.add_remote(from_peers, &transfers, &blobs, has_two);
+            let has_ended = add.now_or_never().is_some();
+            assert_eq!(receipts.into_receipts(), [receipt(2), receipt(3)]);
+            has_ended
+        };
+        assert!(ends_early(PushReceipts::default()));
+        assert!(!ends_early(PushReceipts::for_renewal()));
     }
 
     #[test]

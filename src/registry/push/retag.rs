@@ -173,7 +173,11 @@ impl ManifestWriter {
             match self.commit(&push.name, record_replicas, *budget).await {
                 // A deletion that followed the push does not fail it.
                 Ok(Some(_)) | Err(Error::ManifestUnknown) => return Ok(under_replicated),
-                Ok(None) => gathered = self.gather(push, PushReceipts::default(), budget).await?,
+                Ok(None) => {
+                    gathered = self
+                        .gather(push, PushReceipts::for_renewal(), budget)
+                        .await?
+                }
                 Err(error) => return Err(error),
             }
         }
