@@ -1,5 +1,5 @@
-//! Deterministic simulation of three regions, in two layouts: three voters, one of which has a
-//! standby on a shared bucket, and two voters with an arbiter and a learner.
+//! Deterministic simulation of three regions, in three layouts: three voters, one of which has a
+//! standby on a shared bucket; two voters with an arbiter and a learner; and three distant voters.
 //!
 //! Everything runs in one thread, on a simulated network and on stores that lose unsynced writes.
 //! Pushes and pulls continue while links are partitioned, machines lose power and a standby takes
@@ -8,6 +8,7 @@
 //! The simulation checks that:
 //!
 //! - pushes succeed as long as a majority is up (P5);
+//! - distant voters replace a lost leader promptly, and keep one that works;
 //! - a tag read that is not marked as stale reflects every push acknowledged before it (P3);
 //! - a linearizable read reflects every entry that any node applied before it (A28);
 //! - no acknowledged manifest is lost;
@@ -17,13 +18,14 @@
 //! mad-turmoil replaces libc's clock and random source once per process, so each run is a child
 //! process of this test. `ROADSTEAD_SEEDS=200` runs more seeds, and
 //! `ROADSTEAD_SEED=7 cargo test --test simulation` runs one, of the first layout unless the filter
-//! `arbiter` follows. `ROADSTEAD_TRACE=info` (or another filter) prints the log.
+//! `arbiter` or `elections` follows. `ROADSTEAD_TRACE=info` (or another filter) prints the log.
 
 // Tests fail by panicking, but clippy allows `unwrap` only in functions marked `#[test]`.
 #![allow(clippy::unwrap_used)]
 
 mod blobs;
 mod bucket;
+mod elections;
 mod trace;
 mod traffic;
 mod two_voters;
@@ -44,9 +46,10 @@ use traffic::{SharedLedger, read_tag, run_confirmed_read_loop, run_pull_loop, ru
 use world::{Failure, Layout, NODES, POLL_INTERVAL, Power, World, run_machine};
 
 /// The name of each test, its layout, and how many seeds it runs by default.
-const TESTS: [(&str, Layout, u64); 2] = [
+const TESTS: [(&str, Layout, u64); 3] = [
     ("survives_partitions_and_power_loss", Layout::ThreeVoters, 2),
     ("fails_over_with_an_arbiter", Layout::TwoVoters, 1),
+    ("elections_are_prompt_and_rare", Layout::DistantVoters, 1),
 ];
 const MAX_CONCURRENT_RUNS: usize = 4;
 const ROUNDS: usize = 5;
@@ -247,6 +250,7 @@ async fn run_scenario(world: Arc<World>, ledger: SharedLedger) -> Result<String,
         match world.layout {
             Layout::ThreeVoters => run_rounds(&world, &ledger).await,
             Layout::TwoVoters => two_voters::run_rounds(&world, &ledger).await,
+            Layout::DistantVoters => elections::run_rounds(&world, &ledger).await,
         }
     };
     tokio::select! {
@@ -335,11 +339,12 @@ fn simulate(layout: Layout, seed: u64) -> String {
         files: blobs::disks(),
         ..World::default()
     });
+    let (min_latency, max_latency) = layout.latency();
     let mut sim = turmoil::Builder::new()
         .simulation_duration(Duration::from_secs(1200))
         .tick_duration(Duration::from_millis(2))
-        .min_message_latency(Duration::from_millis(1))
-        .max_message_latency(Duration::from_millis(40))
+        .min_message_latency(min_latency)
+        .max_message_latency(max_latency)
         .tcp_capacity(8192)
         .rng_seed(seed)
         .enable_random_order()

@@ -59,13 +59,31 @@ pub enum Layout {
     ThreeVoters,
     /// Two voters with an arbiter, and a learner.
     TwoVoters,
+    /// Three voters with a round trip of 150 ms.
+    DistantVoters,
 }
 
 impl Layout {
     pub fn nodes(self) -> &'static [&'static str] {
         match self {
             Layout::ThreeVoters => &NODES,
-            Layout::TwoVoters => &REGIONS,
+            Layout::TwoVoters | Layout::DistantVoters => &REGIONS,
+        }
+    }
+
+    /// Returns the shortest and the longest one-way latency.
+    pub fn latency(self) -> (Duration, Duration) {
+        let ms = Duration::from_millis;
+        match self {
+            Layout::ThreeVoters | Layout::TwoVoters => (ms(1), ms(40)),
+            Layout::DistantVoters => (ms(73), ms(75)),
+        }
+    }
+
+    fn profile(self) -> Profile {
+        match self {
+            Layout::ThreeVoters | Layout::TwoVoters => Profile::Local,
+            Layout::DistantVoters => Profile::Global,
         }
     }
 
@@ -230,7 +248,7 @@ pub async fn run_machine(world: Arc<World>, name: &'static str) -> Result<(), Fa
             JoinMode::Join(vec![address_of(REGIONS[0])])
         },
         others: Vec::new(),
-        profile: Profile::Local,
+        profile: world.layout.profile(),
         snapshot_rate: 0,
     };
     let member = Member::start_simulated(place, parts).await?;

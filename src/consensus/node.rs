@@ -43,6 +43,9 @@ pub type Raft = openraft::Raft<TypeConfig, StateMachine>;
 /// A node that is missing at most this many entries can become a voter without delaying writes.
 pub const MAX_CATCH_UP_LAG: u64 = 100;
 
+/// How long a write waits for a quorum's first response to a new leader.
+const FIRST_QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
+
 /// The reason that a node with a stalled metadata volume gives for rejecting a request.
 pub const STALLED: &str = "the metadata volume of this node is stalled; use another region";
 
@@ -212,6 +215,32 @@ impl RaftNode {
     /// Subscribes to changes of the known leader and term.
     pub fn leader_changes(&self) -> watch::Receiver<KnownLeader> {
         self.leader.subscribe()
+    }
+
+    /// Waits until this node knows a leader other than `leader`.
+    pub async fn until_replaced(&self, leader: NodeId) {
+        let is_other = |known: &KnownLeader| known.node.is_some_and(|node| node != leader);
+        let mut changes = self.leader_changes();
+        // Cannot fail, because `self` owns the sender.
+        let _ = changes.wait_for(is_other).await;
+    }
+
+    /// If this node has just been elected, waits briefly for the first response of a quorum. openraft
+    /// refuses writes until then, and their senders would back off for longer than that takes.
+    pub async fn wait_for_first_quorum(&self) {
+        let is_over = |metrics: &RaftMetrics<TypeConfig>| {
+            let applied_term = metrics.last_applied.map(|entry| entry.leader_id.term);
+            !metrics.state.is_leader()
+                || metrics.last_quorum_acked.is_some()
+                || applied_term == Some(metrics.current_term)
+        };
+        // Avoids a copy of the metrics for each write.
+        if is_over(&self.raft.metrics().borrow_watched()) {
+            return;
+        }
+        let wait = self.raft.wait(Some(FIRST_QUORUM_TIMEOUT));
+        // After a timeout, openraft refuses the write and its sender retries.
+        let _ = wait.metrics(is_over, "a response of a quorum").await;
     }
 
     /// Returns the nodes that are in either the latest or the last committed membership.

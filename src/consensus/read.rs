@@ -162,7 +162,7 @@ impl ReadPath {
         let election_timeout = Duration::from_millis(node.raft.config().election_timeout_max);
         let reads = ReadPath {
             confirmations: Mutex::default(),
-            // A voter trusts its leader for one timeout, and campaigns up to one timeout later.
+            // A voter trusts its leader for one timeout, and repeats a failed campaign after another.
             failover_time: RELAY_SETUP_TIME + 2 * election_timeout,
             lease: Mutex::new(HeldLease::new(started_at)),
             started_at,
@@ -559,13 +559,38 @@ impl ReadPath {
 
     /// Requests a read index, and a lease if `lease` is set. `kind` labels the request in metrics.
     /// Returns `None` if there is no leader, it does not respond, or it denies the lease.
+    ///
+    /// If the leader is replaced in the meantime, the request is sent to its successor.
     async fn request_read_index(
         &self,
         kind: &'static str,
         lease: bool,
         timeout: Duration,
     ) -> Option<ReadIndex> {
-        let leader = self.node.leader()?;
+        let deadline = Instant::now() + timeout;
+        loop {
+            let leader = self.node.leader()?;
+            let remaining = deadline.saturating_duration_since(Instant::now());
+            tokio::select! {
+                biased;
+                index = self.ask_leader(leader, kind, lease, remaining) => return index,
+                () = self.node.until_replaced(leader) => {}
+            }
+            // A stopping leader has released its lease, and must not get one from its successor.
+            if lease && self.lease().is_released() {
+                return None;
+            }
+        }
+    }
+
+    /// Sends one request of [`Self::request_read_index`] to `leader`.
+    async fn ask_leader(
+        &self,
+        leader: NodeId,
+        kind: &'static str,
+        lease: bool,
+        timeout: Duration,
+    ) -> Option<ReadIndex> {
         let kind = kind.to_owned();
         let counters = &self.node.metrics.leader_questions;
         counters.get_or_create(&LeaderQueryKind { kind }).inc();

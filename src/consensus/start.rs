@@ -26,6 +26,7 @@ use crate::consensus::leader::leadership::Leader;
 use crate::consensus::leader::placement::LeaderPlacement;
 use crate::consensus::leader::propose::Proposer;
 use crate::consensus::lease::downtime;
+use crate::consensus::lease::votes::ReceivedVotes;
 use crate::consensus::membership::boot::announce_start;
 use crate::consensus::membership::change::Reconciler;
 use crate::consensus::membership::divergence::compare_states;
@@ -159,12 +160,14 @@ impl Metadata {
             acknowledgments: Arc::new(Acknowledgments::new(clock, log.watch_synced())),
             arbiter: Arc::default(),
         };
+        let votes = Arc::new(ReceivedVotes::new(clock));
         let network = Network::new(
             peers.clone(),
             snapshot_sender.clone(),
             log.clone(),
             state.clone(),
             arbiter_link.clone(),
+            votes.clone(),
         );
         let offers = network.offers();
         let id = identity.node().0;
@@ -213,7 +216,7 @@ impl Metadata {
             tasks,
             leader: watch::Sender::default(),
         });
-        let leader = Arc::new(Leader::new(node.clone(), offers));
+        let leader = Arc::new(Leader::new(node.clone(), offers, votes));
         let (reads, read_requests) = ReadPath::new(node.clone(), leader.clone(), age);
         let placement = LeaderPlacement::new(node.clone(), leader.clone(), timing.heartbeat);
         let placement = Arc::new(placement);

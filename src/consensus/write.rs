@@ -308,7 +308,8 @@ impl WritePath {
             tokio::select! {
                 () = self.node.stop.cancelled() => return Err(Error::Stopping),
                 () = tokio::time::sleep(backoff.min(budget.remaining())) => {}
-                _ = leader.changed() => {}
+                // The earlier failures say nothing about a new leader.
+                _ = leader.changed() => failures = 0,
             }
         };
         request.decided = true;
@@ -354,10 +355,9 @@ impl WritePath {
             command: Some(command),
             deadline_ms,
         };
-        let mut changes = self.node.leader_changes();
         let response = tokio::select! {
             response = self.node.peers.propose(leader, request, timeout) => response,
-            _ = changes.wait_for(|known| known.node.is_some_and(|node| node != leader)) => {
+            () = self.node.until_replaced(leader) => {
                 return Attempt::Unknown("the leader changed".to_owned());
             }
         };

@@ -48,6 +48,7 @@ faults! {
     // A partial lease, unlike a full one, does not cover pushes without a tag or subject.
     SkipsFullLeases: "consensus::lease::grantor::tests::untagged_push_waits_only_for_full_leases",
     TrustsPartialLeases: "consensus::lease::holder::tests::partial_lease_does_not_extend_full_lease",
+    CountsOldPreVotes: "consensus::lease::votes::tests::a9_the_bound_covers_every_support_of_a_voter",
     CommitsWithoutQuorum: "consensus::raft::early_commit_tests::follower_commits_offered_entry_only_with_quorum",
     IgnoresOfferedEntries: "consensus::raft::early_commit_tests::read_index_covers_offered_entries",
     CountsRejectedHeartbeats: "consensus::leader::read_round::tests::confirms_only_with_quorum_of_voters",

@@ -16,7 +16,8 @@
 //!
 //! Not modeled:
 //! - Delayed requests between nodes. Each takes effect immediately or never.
-//! - Durations and clock drift. The model has only the order in which timers end.
+//! - Durations and clock drift. The model has only the order in which timers end. A test in
+//!   `src/consensus/lease/votes.rs` searches the timings of a vote for a wait that ends too soon.
 //! - Leadership transfers, after which the new leader waits for a whole lease.
 //! - A store that ignores conditions or returns an earlier version. An unreachable, missing or
 //!   damaged object is one that receives no more requests.

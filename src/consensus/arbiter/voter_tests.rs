@@ -22,6 +22,7 @@ use crate::consensus::arbiter::test_store::{Behavior, MemoryStore};
 use crate::consensus::arbiter::voter::Arbiter;
 use crate::consensus::handle::Metadata;
 use crate::consensus::lease::inherited::VOTE_HOLD;
+use crate::consensus::lease::votes::ReceivedVotes;
 use crate::consensus::membership::identity;
 use crate::consensus::raft::arbiter_link::ArbiterLink;
 use crate::consensus::raft::network::{Link, Network};
@@ -233,6 +234,7 @@ impl Fixture {
                 acknowledgments: acknowledgments.clone(),
                 arbiter: Arc::default(),
             },
+            Arc::new(ReceivedVotes::new(node.clock)),
         );
         let link = network.new_client(ARBITER, &to_member(OBJECT)).await;
         (link, acknowledgments)

@@ -22,6 +22,7 @@ use crate::consensus::leader::read_round::ReadRounds;
 use crate::consensus::lease::coverage::Coverage;
 use crate::consensus::lease::grantor::{GrantId, Grants};
 use crate::consensus::lease::inherited::{InheritedLeases, VOTES_HELD_SINCE};
+use crate::consensus::lease::votes::ReceivedVotes;
 use crate::consensus::node::RaftNode;
 use crate::consensus::raft::early_commit::Offers;
 use crate::consensus::raft::types::TypeConfig;
@@ -50,15 +51,17 @@ pub(crate) struct Leader {
     /// The state of the latest term that this node has led.
     leadership: Mutex<Option<Arc<Leadership>>>,
     inherited: Mutex<InheritedLeases>,
+    votes: Arc<ReceivedVotes>,
     offers: Arc<Offers>,
     read_rounds: ReadRounds,
 }
 
 impl Leader {
-    pub fn new(node: Arc<RaftNode>, offers: Arc<Offers>) -> Leader {
+    pub fn new(node: Arc<RaftNode>, offers: Arc<Offers>, votes: Arc<ReceivedVotes>) -> Leader {
         Leader {
             leadership: Mutex::new(None),
             inherited: Mutex::new(InheritedLeases::new(node.clock.now())),
+            votes,
             offers,
             read_rounds: ReadRounds::new(node.clone()),
             node,
@@ -95,7 +98,9 @@ impl Leader {
         let cluster_version = self.node.view().cluster_version().ok().flatten();
         let inherited_until = if cluster_version.is_some_and(|version| version >= VOTES_HELD_SINCE)
         {
-            self.inherited_leases().granted_until(term, now)
+            let holds_ended_at = self.votes.campaign().holds_ended_at(term);
+            self.inherited_leases()
+                .granted_until(term, now, holds_ended_at)
         } else {
             now
         };

@@ -99,6 +99,7 @@ impl Proposer {
         if self.leader.leadership().is_none() {
             return Proposed::NotLeader(self.node.other_leader());
         }
+        self.node.wait_for_first_quorum().await;
         let (pushed_repository, untagged) = match &command.body {
             Some(Body::PutManifest(put)) => (Some(put.repository.clone()), UntaggedPush::of(put)),
             _ => (None, None),

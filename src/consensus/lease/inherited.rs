@@ -8,7 +8,8 @@
 //!
 //! A lease is granted only after a quorum round that started after the request was sent, and that
 //! quorum overlaps the one that elects the next leader. Every earlier lease was therefore requested
-//! at least `VOTE_HOLD` before the election, and has nearly expired by the first new write.
+//! at least `VOTE_HOLD` before the last hold of the new leader's voters ended, and has nearly expired
+//! by the first new write. `votes.rs` determines that time.
 //!
 //! Votes for a leadership transfer are not withheld. A leader that is elected that way assumes that
 //! every node obtained a lease at the moment of the election.
@@ -16,7 +17,7 @@
 use std::time::Duration;
 
 /// How long a node withholds its vote. This is the leader's maximum lease duration without its
-/// margin for clock drift. No timing profile starts an election sooner, so none is delayed.
+/// margin for clock drift. A follower does not campaign sooner.
 pub const VOTE_HOLD: Duration = Duration::from_secs(2);
 
 /// The first cluster version in which every node withholds its vote.
@@ -54,11 +55,18 @@ impl InheritedLeases {
     }
 
     /// Returns the latest time at which a lease may have been requested from an earlier leader.
-    pub fn granted_until(&self, term: u64, elected_at: Duration) -> Duration {
+    /// `holds_ended_at` is when the holds of the other voters had ended, if that is known.
+    pub fn granted_until(
+        &self,
+        term: u64,
+        elected_at: Duration,
+        holds_ended_at: Option<Duration>,
+    ) -> Duration {
         if self.transferred_term == Some(term) {
             elected_at
         } else {
-            elected_at
+            holds_ended_at
+                .map_or(elected_at, |ended_at| ended_at.min(elected_at))
                 .saturating_sub(VOTE_HOLD)
                 .max(self.supported_at)
                 .min(elected_at)
@@ -89,22 +97,36 @@ mod tests {
     fn elected_leader_waits_for_remainder_of_lease() {
         let mut inherited = InheritedLeases::new(ms(0));
         inherited.record_support(ms(10_000));
-        let until = inherited.granted_until(7, ms(13_000));
-        assert_eq!(until + MAX_LEASE_DURATION - ms(13_000), ms(500));
+        let wait = |holds_ended_at| {
+            inherited.granted_until(7, ms(13_000), holds_ended_at) + MAX_LEASE_DURATION - ms(13_000)
+        };
+        assert_eq!(wait(None), ms(500));
+        assert_eq!(wait(Some(ms(12_850))), ms(350));
+        assert_eq!(wait(Some(ms(13_100))), ms(500), "a vote after the election");
     }
 
     #[test]
     fn candidate_counts_its_own_support() {
         let mut inherited = InheritedLeases::new(ms(0));
         inherited.record_support(ms(12_000));
-        assert_eq!(inherited.granted_until(7, ms(13_000)), ms(12_000));
+        for holds_ended_at in [None, Some(ms(12_850))] {
+            assert_eq!(
+                inherited.granted_until(7, ms(13_000), holds_ended_at),
+                ms(12_000)
+            );
+        }
     }
 
     #[test]
     fn transferred_leader_waits_for_full_lease() {
         let mut inherited = InheritedLeases::new(ms(0));
         inherited.record_transfer(7);
-        assert_eq!(inherited.granted_until(7, ms(13_000)), ms(13_000));
-        assert_eq!(inherited.granted_until(8, ms(13_000)), ms(11_000));
+        for holds_ended_at in [None, Some(ms(12_850))] {
+            assert_eq!(
+                inherited.granted_until(7, ms(13_000), holds_ended_at),
+                ms(13_000)
+            );
+        }
+        assert_eq!(inherited.granted_until(8, ms(13_000), None), ms(11_000));
     }
 }

@@ -7,3 +7,4 @@ pub(super) mod downtime;
 pub(super) mod grantor;
 pub(super) mod holder;
 pub(super) mod inherited;
+pub(super) mod votes;

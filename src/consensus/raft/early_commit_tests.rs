@@ -10,6 +10,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::consensus::leader::leadership::Leader;
+use crate::consensus::lease::votes::ReceivedVotes;
 use crate::consensus::raft::core_state::inspect;
 use crate::consensus::raft::early_commit::Offers;
 use crate::consensus::raft::types::{Membership, TypeConfig, log_id_from_pb, membership_to_pb};
@@ -67,7 +68,8 @@ async fn read_index_covers_offered_entries() {
     let synced = watch::Sender::new(None);
     let offers = Arc::new(Offers::new(synced.subscribe()));
     offers.set_voter_count(3);
-    let leader = Leader::new(metadata.inner.node.clone(), offers.clone());
+    let votes = Arc::new(ReceivedVotes::new(metadata.inner.node.clock));
+    let leader = Leader::new(metadata.inner.node.clone(), offers.clone(), votes);
     let (own_id, term) = (metadata.inner.node.id(), leader.leadership().unwrap().term);
     for (offered_in, lease, is_covered) in [
         (term - 1, false, false),

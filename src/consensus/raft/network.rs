@@ -28,6 +28,7 @@ use prost::Message;
 use tokio::time::Instant;
 
 use crate::consensus::arbiter::member::{ARBITER, object_of};
+use crate::consensus::lease::votes::{PreVote, ReceivedVotes};
 use crate::consensus::raft::append_limit::{AppendLimit, BASE_ENTRIES};
 use crate::consensus::raft::arbiter_link::ArbiterLink;
 use crate::consensus::raft::early_commit::Offers;
@@ -69,6 +70,7 @@ pub struct Network {
     offers: Arc<Offers>,
     state: StateHandle,
     arbiter: ArbiterLink,
+    votes: Arc<ReceivedVotes>,
     followers: BTreeMap<NodeId, FollowerState>,
 }
 
@@ -80,6 +82,7 @@ impl Network {
         log: LogStore,
         state: StateHandle,
         arbiter: ArbiterLink,
+        votes: Arc<ReceivedVotes>,
     ) -> Network {
         Network {
             peers,
@@ -88,6 +91,7 @@ impl Network {
             log,
             state,
             arbiter,
+            votes,
             followers: BTreeMap::new(),
         }
     }
@@ -116,6 +120,7 @@ impl Network {
             append_limit: Mutex::default(),
             arbiter: self.arbiter.clone(),
             arbiter_object,
+            votes: self.votes.clone(),
         }
     }
 }
@@ -134,6 +139,7 @@ pub struct Link {
     arbiter: ArbiterLink,
     /// Set if the target is the arbiter, and not a node.
     arbiter_object: Option<u64>,
+    votes: Arc<ReceivedVotes>,
 }
 
 impl RaftNetworkFactory<TypeConfig> for Network {
@@ -409,7 +415,13 @@ impl RaftNetworkV2<TypeConfig> for Link {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.request_vote(request, &option, false).await
+        let term = request.vote.leader_id.term;
+        let response = self.request_vote(request, &option, false).await?;
+        if response.vote_granted {
+            let now = self.votes.clock.now();
+            self.votes.campaign().record_vote(term, self.target, now);
+        }
+        Ok(response)
     }
 
     /// Overrides openraft's default, which grants every pre-vote without asking the peer.
@@ -418,7 +430,19 @@ impl RaftNetworkV2<TypeConfig> for Link {
         request: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> Result<VoteResponse<TypeConfig>, RPCError<TypeConfig>> {
-        self.request_vote(request, &option, true).await
+        let term = request.vote.leader_id.term;
+        let requested_at = self.votes.clock.now();
+        let response = self.request_vote(request, &option, true).await?;
+        // The arbiter has no hold of its own, so its pre-vote proves nothing.
+        if response.vote_granted && self.arbiter_object.is_none() {
+            let pre_vote = PreVote {
+                requested_at,
+                received_at: self.votes.clock.now(),
+            };
+            let mut campaign = self.votes.campaign();
+            campaign.record_pre_vote(term, self.target, pre_vote);
+        }
+        Ok(response)
     }
 
     async fn full_snapshot(
