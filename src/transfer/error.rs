@@ -24,6 +24,9 @@ pub enum TransferError {
     /// A file or manifest is unreadable or invalid. Holds its name and the reason.
     #[error("{0}: {1}")]
     File(String, String),
+    /// The index of an exported layout could not be written. Holds its path and the reason.
+    #[error("failed to write {0}: {1}")]
+    IndexNotWritten(String, String),
     /// The source's blob stream failed. Holds the digest and the reason.
     #[error("the transfer of {0} was interrupted: {1}")]
     Broken(String, String),

@@ -1,12 +1,19 @@
-//! Tests that reading an archive or OCI layout yields all of its images, or an explanatory error.
+//! Tests that reading an archive or OCI layout yields all of its images, or an explanatory error,
+//! and that an interrupted copy to a layout resumes.
 
 use std::fs;
 use std::path::PathBuf;
+use std::sync::Arc;
+use std::sync::atomic::Ordering;
 
 use serde_json::{Value, json};
 
 use crate::model::oci::{Algorithm, Digest, OCI_IMAGE, OCI_INDEX, Reference};
+use crate::transfer::counts::Counts;
+use crate::transfer::run::Transfer;
+use crate::transfer::selector::{ImageSelector, Rule};
 use crate::transfer::source::Source;
+use crate::transfer::target::Target;
 
 /// A layout in the subdirectory `app` of a temporary directory.
 struct Fixture(tempfile::TempDir);
@@ -185,4 +192,59 @@ async fn lists_every_image_in_archive() {
     fixture.write("manifest.json", json!(saved));
     let source = read(json!([named_entry(&a, "app:v1")])).await.unwrap();
     assert_eq!(images(&source).await.len(), 2);
+}
+
+#[tokio::test]
+async fn the_manifests_of_a_repository_are_scanned_once_for_referrers() {
+    let fixture = Fixture::new();
+    let image = fixture.image("a", None);
+    let signature = fixture.image("signature", Some(&image));
+    let manifests = json!([named_entry(&image, "v1"), signature]);
+    fixture.write("index.json", json!({"manifests": manifests}));
+    let source = Source::path(fixture.0.path()).await.unwrap();
+    let subject = digest(&image);
+    let referrers = async |name: &str| source.referrers(name, &subject).await.unwrap();
+    assert_eq!(referrers("app").await, [digest(&signature)]);
+    assert!(referrers("other").await.is_empty());
+    // Another scan would no longer find the signature.
+    fs::remove_file(fixture.path(&blob_path(&signature))).unwrap();
+    assert_eq!(referrers("app").await, [digest(&signature)]);
+}
+
+#[tokio::test]
+async fn an_export_lists_the_manifests_that_an_interrupted_one_has_stored() {
+    let (fixture, out) = (Fixture::new(), tempfile::tempdir().unwrap());
+    let platform = fixture.image("platform", None);
+    let index = json!({"schemaVersion": 2, "mediaType": OCI_INDEX, "manifests": [platform]});
+    let index = fixture.blob(OCI_INDEX, index.to_string());
+    let sbom = fixture.image("sbom", Some(&platform));
+    let signature = fixture.image("signature", Some(&index));
+    let manifests = json!([named_entry(&index, "v1"), sbom, signature]);
+    fixture.write("index.json", json!({"manifests": manifests}));
+    // Returns the images that were up to date, the images that were copied, and the blob bytes.
+    let export = async || {
+        let source = Source::path(fixture.0.path()).await.unwrap();
+        let selector = ImageSelector::from(vec![Rule::default()]);
+        let counts = Arc::new(Counts::default());
+        let target = Target::directory(out.path());
+        let transfer = Transfer::new(source, target, selector, counts.clone());
+        transfer.run().await.unwrap();
+        assert!(
+            counts.differences().is_empty(),
+            "{:?}",
+            counts.differences()
+        );
+        [&counts.same, &counts.copied, &counts.bytes].map(|count| count.load(Ordering::Relaxed))
+    };
+    assert_eq!(export().await[..2], [0, 1]);
+    let path = out.path().join("app/index.json");
+    let complete = fs::read_to_string(&path).unwrap();
+    for manifest in [&index, &platform, &sbom, &signature] {
+        assert!(complete.contains(digest(manifest).hex()), "{complete}");
+    }
+    // An export that is killed before it writes the index leaves only the content.
+    fs::remove_file(&path).unwrap();
+    assert_eq!(export().await, [0, 1, 0]);
+    assert_eq!(fs::read_to_string(&path).unwrap(), complete);
+    assert_eq!(export().await, [1, 0, 0]);
 }

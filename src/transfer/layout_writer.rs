@@ -1,28 +1,29 @@
 //! Writes images to a directory, as one OCI layout per repository. skopeo, zot and `import` can
 //! read the result.
+//!
+//! Content becomes durable in the order blobs, manifest, index entry. A manifest counts as stored
+//! only once the index lists it, so that an export completes the index of an interrupted one.
 
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::{Arc, Mutex};
 
 use futures_util::StreamExt;
-use serde_json::{Value, json};
 use tokio::fs;
 use tokio::io::AsyncWriteExt;
-use tokio::sync::Mutex;
 
-use crate::model::oci::{Digest, Hasher, Manifest, RepositoryName};
+use crate::model::oci::{Descriptor, Digest, Hasher, Manifest, RepositoryName};
 use crate::net::remote::FetchedManifest;
 use crate::transfer::error::TransferError;
 use crate::transfer::files::Bytestream;
-use crate::transfer::layouts::TAG_ANNOTATION;
-use crate::util::durability;
+use crate::transfer::layout_index::{Completion, Indexes, sync_blob_dirs};
+use crate::util::locks::Locked;
 use crate::util::tasks::blocking;
 
 /// A directory of OCI layouts that an export writes to.
 pub struct LayoutWriter {
     root: PathBuf,
-    /// Serializes updates of the `index.json` files.
-    index_lock: Mutex<()>,
+    indexes: Arc<Mutex<Indexes>>,
 }
 
 /// Returns a blob's path relative to its layout.
@@ -30,38 +31,29 @@ pub(super) fn blob_path(digest: &Digest) -> String {
     format!("blobs/{}/{}", digest.algorithm().as_str(), digest.hex())
 }
 
-fn tag_of(entry: &Value) -> Option<&str> {
-    entry["annotations"][TAG_ANNOTATION].as_str()
-}
-
-/// Writes a file atomically and durably. Fails if the data does not have the `expected` digest.
-async fn write_atomically(
-    path: &Path,
-    mut bytes: Bytestream,
-    expected: Option<&Digest>,
-) -> io::Result<()> {
+/// Writes a file atomically and syncs its content, but not its directory. Fails if the data does not
+/// have the `expected` digest.
+async fn write_atomically(path: &Path, mut bytes: Bytestream, expected: &Digest) -> io::Result<()> {
     let dir = path.parent().unwrap_or(path);
     fs::create_dir_all(dir).await?;
     let temporary = dir.join(format!(".{}", rand::random::<u64>()));
     let write = async {
         let mut file = fs::File::create(&temporary).await?;
-        let mut hasher = expected.map(|digest| Hasher::new(digest.algorithm()));
+        let mut hasher = Hasher::new(expected.algorithm());
         while let Some(chunk) = bytes.next().await {
             let chunk = chunk?;
-            if let Some(hasher) = &mut hasher {
-                hasher.update(&chunk);
-            }
+            hasher.update(&chunk);
             file.write_all(&chunk).await?;
         }
-        if hasher.map(Hasher::finish).as_ref() != expected {
+        if hasher.finish() != *expected {
             return Err(io::Error::other(
                 "the received data does not match its digest",
             ));
         }
+        // `sync_all` does not report a failure of the last write.
+        file.flush().await?;
         file.sync_all().await?;
-        fs::rename(&temporary, path).await?;
-        let dir = dir.to_owned();
-        blocking(move || durability::sync_dir(&dir)).await
+        fs::rename(&temporary, path).await
     };
     let written = write.await;
     if written.is_err() {
@@ -71,15 +63,11 @@ async fn write_atomically(
     written
 }
 
-fn stream_of(bytes: Vec<u8>) -> Bytestream {
-    futures_util::stream::iter([Ok(bytes.into())]).boxed()
-}
-
 impl LayoutWriter {
     pub fn new(root: &Path) -> LayoutWriter {
         LayoutWriter {
             root: root.to_owned(),
-            index_lock: Mutex::default(),
+            indexes: Arc::new(Mutex::new(Indexes::new(root))),
         }
     }
 
@@ -87,25 +75,15 @@ impl LayoutWriter {
         self.root.join(repository.as_str()).join(name)
     }
 
-    async fn write(
+    /// Runs `work` on a blocking thread, which holds the lock even if the caller is canceled. An
+    /// earlier write of an index therefore cannot replace a later one.
+    async fn with_indexes<T: Send + 'static>(
         &self,
-        path: &Path,
-        bytes: Bytestream,
-        expected: Option<&Digest>,
-    ) -> Result<(), TransferError> {
-        let written = write_atomically(path, bytes, expected).await;
-        written.map_err(|error| TransferError::file(path, &error))
-    }
-
-    async fn index(&self, repository: &RepositoryName) -> Result<Vec<Value>, TransferError> {
-        let path = self.path_of(repository, "index.json");
-        let text = match fs::read(&path).await {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(Vec::new()),
-            text => text.map_err(|error| TransferError::file(&path, &error))?,
-        };
-        let index: Value = serde_json::from_slice(&text)
-            .map_err(|error| TransferError::File(path.display().to_string(), error.to_string()))?;
-        Ok(index["manifests"].as_array().cloned().unwrap_or_default())
+        work: impl FnOnce(&mut Indexes) -> Result<T, TransferError> + Send + 'static,
+    ) -> Result<T, TransferError> {
+        let indexes = self.indexes.clone();
+        let result = blocking(move || Ok(work(&mut indexes.locked()))).await;
+        result.map_err(|error| TransferError::file(&self.root, &error))?
     }
 
     /// Returns the digest that `tag` points to, if the tag exists.
@@ -114,9 +92,23 @@ impl LayoutWriter {
         repository: &RepositoryName,
         tag: &str,
     ) -> Result<Option<Digest>, TransferError> {
-        let index = self.index(repository).await?;
-        let entry = index.iter().find(|entry| tag_of(entry) == Some(tag));
-        Ok(entry.and_then(|entry| entry["digest"].as_str()?.parse().ok()))
+        let (repository, tag) = (repository.clone(), tag.to_owned());
+        self.with_indexes(move |indexes| Ok(indexes.open(&repository)?.digest(&tag)))
+            .await
+    }
+
+    /// Returns whether the manifest is stored and listed.
+    pub async fn has_manifest(
+        &self,
+        repository: &RepositoryName,
+        digest: &Digest,
+    ) -> Result<bool, TransferError> {
+        if !self.has_blob(repository, digest).await {
+            return Ok(false);
+        }
+        let (repository, digest) = (repository.clone(), digest.clone());
+        self.with_indexes(move |indexes| Ok(indexes.open(&repository)?.lists(&digest)))
+            .await
     }
 
     pub async fn has_blob(&self, repository: &RepositoryName, digest: &Digest) -> bool {
@@ -149,7 +141,8 @@ impl LayoutWriter {
         bytes: Bytestream,
     ) -> Result<(), TransferError> {
         let path = self.path_of(repository, &blob_path(digest));
-        self.write(&path, bytes, Some(digest)).await
+        let written = write_atomically(&path, bytes, digest).await;
+        written.map_err(|error| TransferError::file(&path, &error))
     }
 
     /// Stores a manifest. Tagged manifests, referrers, indexes and their children are also added to
@@ -161,43 +154,50 @@ impl LayoutWriter {
         manifest: &Manifest,
         fetched: &FetchedManifest,
     ) -> Result<(), TransferError> {
-        let bytes = stream_of(fetched.bytes.to_vec());
+        let layout = self.root.join(repository.as_str());
+        let dir = layout.clone();
+        let synced = blocking(move || sync_blob_dirs(&dir)).await;
+        synced.map_err(|error| TransferError::file(&layout, &error))?;
+        let bytes: Bytestream = futures_util::stream::iter([Ok(fetched.bytes.clone())]).boxed();
         self.put_blob(repository, &fetched.digest, bytes).await?;
         if tag.is_none() && manifest.subject.is_none() && !manifest.is_index {
             return Ok(());
         }
-        let digest = fetched.digest.to_string();
-        let mut entry = json!({
-            "mediaType": manifest.media_type,
-            "digest": digest,
-            "size": fetched.bytes.len(),
-        });
-        if let Some(tag) = tag {
-            entry["annotations"] = json!({TAG_ANNOTATION: tag});
-        }
-        let _guard = self.index_lock.lock().await;
-        let mut manifests = self.index(repository).await?;
-        manifests.retain(|other| match tag {
-            Some(tag) => tag_of(other) != Some(tag),
-            None => tag_of(other).is_some() || other["digest"] != digest.as_str(),
-        });
-        manifests.push(entry);
+        let mut children = Vec::new();
         for child in &manifest.children {
-            let digest = child.digest.to_string();
-            if !manifest.blobs.contains(child)
-                && manifests.iter().all(|entry| entry["digest"] != digest)
-                && self.has_blob(repository, &child.digest).await
-            {
-                manifests.push(
-                    json!({"mediaType": child.media_type, "digest": digest, "size": child.size}),
-                );
+            if !manifest.blobs.contains(child) && self.has_blob(repository, &child.digest).await {
+                children.push(child.clone());
             }
         }
-        let version = json!({"imageLayoutVersion": "1.0.0"}).to_string();
-        let path = self.path_of(repository, "oci-layout");
-        self.write(&path, stream_of(version.into()), None).await?;
-        let index = json!({"schemaVersion": 2, "manifests": manifests}).to_string();
-        let path = self.path_of(repository, "index.json");
-        self.write(&path, stream_of(index.into()), None).await
+        let entry = Descriptor {
+            media_type: manifest.media_type.clone(),
+            digest: fetched.digest.clone(),
+            size: fetched.bytes.len() as u64,
+            has_urls: false,
+        };
+        let (repository, tag) = (repository.clone(), tag.map(str::to_owned));
+        self.with_indexes(move |indexes| {
+            indexes.add(&repository, tag.as_deref(), &entry, &children)
+        })
+        .await
+    }
+
+    /// Calls `complete` once the manifests that the repository has received so far are durable.
+    pub async fn when_durable(
+        &self,
+        repository: &RepositoryName,
+        complete: Completion,
+    ) -> Result<(), TransferError> {
+        let repository = repository.clone();
+        self.with_indexes(move |indexes| {
+            indexes.when_durable(&repository, complete);
+            Ok(())
+        })
+        .await
+    }
+
+    /// Writes the indexes that have changed.
+    pub async fn flush(&self) -> Result<(), TransferError> {
+        self.with_indexes(Indexes::flush).await
     }
 }

@@ -8,6 +8,7 @@
 //!
 //! - Digests are preserved.
 //! - A tag is moved only after all content of its image has been copied.
+//! - An image is counted as done only once the target has it durably.
 //! - Content that the target already has is not sent again, so an interrupted transfer resumes
 //!   where it stopped.
 
@@ -23,6 +24,7 @@ mod docker_archive;
 mod error;
 mod files;
 mod filters;
+mod layout_index;
 #[cfg(test)]
 mod layout_tests;
 mod layout_writer;

@@ -36,6 +36,8 @@ const MAX_QUEUED_IMAGES: usize = 100_000;
 const MAX_RETRIES: u32 = 7;
 /// A rule that has made no progress stops retrying after this time, because other rules wait for it.
 const FIRST_RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
+/// The longest time for which a directory's index lacks an image that has been copied.
+const FLUSH_INTERVAL: Duration = Duration::from_secs(30);
 const RETRY_BACKOFF: Backoff = Backoff::new(Duration::from_secs(1), Duration::from_secs(64));
 
 /// One pass that copies the selected images from a source to a target.
@@ -117,7 +119,24 @@ impl Transfer {
                 self.transfer_image(&repository, &target_repo, &tag).await
             },
         );
-        tokio::try_join!(self.list_images(queue), copy).map(drop)
+        let work = async { tokio::try_join!(self.list_images(queue), copy).map(drop) };
+        let result = tokio::select! {
+            result = work => result,
+            error = self.flush_periodically() => Err(error),
+        };
+        // A failed run also keeps the images that it has copied.
+        let flushed = self.copier.target.flush().await;
+        result.and(flushed)
+    }
+
+    /// Flushes the target at intervals, until that fails.
+    async fn flush_periodically(&self) -> TransferError {
+        loop {
+            tokio::time::sleep(FLUSH_INTERVAL).await;
+            if let Err(error) = self.copier.target.flush().await {
+                return error;
+            }
+        }
     }
 
     /// Lists the source and queues the repository and tag of each selected image.

@@ -3,10 +3,11 @@
 
 use std::collections::HashMap;
 use std::path::Path;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
+use tokio::sync::OnceCell;
 
 use crate::blobs::Address;
 use crate::model::oci::{Digest, Manifest, Reference};
@@ -18,7 +19,11 @@ use crate::transfer::files::{Bytestream, Files};
 use crate::transfer::layouts::Layouts;
 use crate::transfer::reference::Aliases;
 use crate::transfer::resume;
-use crate::util::locks::Locked;
+use crate::util::cache::Cache;
+
+/// The number of repositories whose referrers stay in memory. It exceeds the number of images that
+/// a transfer copies concurrently.
+const MAX_CACHED_REPOSITORIES: usize = 256;
 
 /// Maps a subject's digest to the digests of its referrers.
 type Referrers = HashMap<Digest, Vec<Digest>>;
@@ -36,8 +41,8 @@ pub struct Source {
     kind: Kind,
     /// Maps a repository and tag to another tag or a digest that is read in its place.
     aliases: Aliases,
-    /// The referrers of the most recently queried repository, for sources without a referrers API.
-    referrers: Mutex<Option<(String, Arc<Referrers>)>>,
+    /// The referrers in each recently queried repository, for sources without a referrers API.
+    referrers: Cache<String, Arc<OnceCell<Referrers>>, MAX_CACHED_REPOSITORIES>,
     location: Option<String>,
 }
 
@@ -46,7 +51,7 @@ impl Source {
         Source {
             kind,
             aliases: Aliases::new(),
-            referrers: Mutex::default(),
+            referrers: Cache::default(),
             location: None,
         }
     }
@@ -353,33 +358,27 @@ impl Source {
         repository: &str,
         digest: &Digest,
     ) -> Result<Vec<Digest>, TransferError> {
-        let cached = self.referrers.locked().clone();
-        let cached = cached.filter(|(name, _)| name == repository);
-        let by_subject = match (cached, &self.kind) {
-            (Some((_, cached)), _) => cached,
-            (None, Kind::Registry(addresses)) => {
-                let remote = addresses.current();
-                match remote.listed_referrers(repository, digest).await? {
-                    Some(listed) => return Ok(listed),
-                    // Without a referrers API, they are listed under a tag and copied with it.
-                    None => self.cache_referrers(repository, Referrers::new()),
-                }
-            }
-            (None, _) => self.cache_referrers(repository, self.read_referrers(repository).await?),
-        };
+        let create = || Ok::<_, TransferError>(Arc::default());
+        let cached = self.referrers.get_or_insert_with(repository, create)?;
+        if let Kind::Registry(addresses) = &self.kind
+            && !cached.initialized()
+            && let Some(listed) = addresses
+                .current()
+                .listed_referrers(repository, digest)
+                .await?
+        {
+            return Ok(listed);
+        }
+        // The images of a repository share one scan.
+        let scan = || self.read_referrers(repository);
+        let by_subject = cached.get_or_try_init(scan).await?;
         Ok(by_subject.get(digest).cloned().unwrap_or_default())
-    }
-
-    fn cache_referrers(&self, repository: &str, referrers: Referrers) -> Arc<Referrers> {
-        let referrers = Arc::new(referrers);
-        let cached = Some((repository.to_owned(), referrers.clone()));
-        *self.referrers.locked() = cached;
-        referrers
     }
 
     /// Finds the referrers in a repository by reading all of its manifests.
     async fn read_referrers(&self, repository: &str) -> Result<Referrers, TransferError> {
         let manifests = match &self.kind {
+            // Without a referrers API, they are listed under a tag and copied with it.
             Kind::Registry(_) => Vec::new(),
             Kind::Storage(store) => store.manifests(repository).await?,
             Kind::Layouts(layouts) => layouts.manifests(repository),

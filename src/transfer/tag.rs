@@ -96,7 +96,7 @@ impl<'a> TagSync<'a> {
             return Ok(Some(sync));
         }
         if sync.is_same() {
-            counts.record_same(mapping.image(), sync.source);
+            sync.count_same().await?;
         } else if sync.local.origin == Origin::Cached {
             counts.record_skip(mapping.image(), "only partly cached");
         } else {
@@ -107,6 +107,23 @@ impl<'a> TagSync<'a> {
 
     fn is_same(&self) -> bool {
         self.target.as_ref() == Some(&self.source)
+    }
+
+    async fn count_same(&self) -> Result<(), TransferError> {
+        let counts = self.copier.counts.clone();
+        let (image, digest) = (self.mapping.image(), self.source.clone());
+        let count = move || counts.record_same(image, digest);
+        let target = &self.copier.target;
+        target.when_durable(&self.mapping.target_repo, count).await
+    }
+
+    async fn count_copied(&self) -> Result<(), TransferError> {
+        let counts = self.copier.counts.clone();
+        let count = move || {
+            counts.copied.fetch_add(1, Ordering::Relaxed);
+        };
+        let target = &self.copier.target;
+        target.when_durable(&self.mapping.target_repo, count).await
     }
 
     fn record_difference(&self, reason: &str) {
@@ -222,7 +239,7 @@ impl<'a> TagSync<'a> {
                     return Ok(());
                 }
                 if self.check_omitted_parts(&self.local).await? {
-                    counts.record_same(image, self.source.clone());
+                    self.count_same().await?;
                 }
             }
             // The tag was deleted in the cluster, so the import does not bring it back.
@@ -254,7 +271,7 @@ impl<'a> TagSync<'a> {
             Action::Copy if may_write => {
                 let state = self.copy().await?;
                 if self.check_omitted_parts(&state).await? {
-                    counts.copied.fetch_add(1, Ordering::Relaxed);
+                    self.count_copied().await?;
                 }
             }
             Action::Copy => {

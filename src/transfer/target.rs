@@ -105,7 +105,7 @@ impl Target {
         digest: &Digest,
     ) -> Result<bool, TransferError> {
         let remote = match &self.kind {
-            Kind::Directory(writer) => return Ok(writer.has_blob(repository, digest).await),
+            Kind::Directory(writer) => return writer.has_manifest(repository, digest).await,
             Kind::Registry(addresses) => addresses.current(),
         };
         let digest = digest.to_string();
@@ -195,5 +195,29 @@ impl Target {
         Ok(remote
             .put_manifest_as(repository.as_str(), put, import_ms)
             .await?)
+    }
+
+    /// Calls `complete` once the earlier writes to the repository are durable. For a directory, that
+    /// can take until [`Self::flush`].
+    pub(super) async fn when_durable(
+        &self,
+        repository: &RepositoryName,
+        complete: impl FnOnce() + Send + 'static,
+    ) -> Result<(), TransferError> {
+        match &self.kind {
+            Kind::Directory(writer) => writer.when_durable(repository, Box::new(complete)).await,
+            Kind::Registry(_) => {
+                complete();
+                Ok(())
+            }
+        }
+    }
+
+    /// Makes all earlier writes durable.
+    pub(super) async fn flush(&self) -> Result<(), TransferError> {
+        match &self.kind {
+            Kind::Directory(writer) => writer.flush().await,
+            Kind::Registry(_) => Ok(()),
+        }
     }
 }

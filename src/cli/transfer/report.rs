@@ -28,6 +28,10 @@ pub(super) fn transfer_failure(error: &TransferError, counts: &Counts) -> Failur
     if error.is_invalid_proxy() {
         return Failure::other(error.to_string(), "correct or unset the variable");
     }
+    if let TransferError::IndexNotWritten(..) = error {
+        let next_step = "check the free space and the permissions of the directory, then run the same command again";
+        return Failure::other(error.to_string(), next_step);
+    }
     let synced = counts.completed();
     if error.is_outage() {
         Failure::other(
