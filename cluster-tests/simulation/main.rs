@@ -9,6 +9,7 @@
 //!
 //! - pushes succeed as long as a majority is up (P5);
 //! - distant voters replace a lost leader promptly, and keep one that works;
+//! - a write that follows or overlaps another takes no more round trips than a lone one;
 //! - a tag read that is not marked as stale reflects every push acknowledged before it (P3);
 //! - a linearizable read reflects every entry that any node applied before it (A28);
 //! - no acknowledged manifest is lost;
@@ -18,7 +19,8 @@
 //! mad-turmoil replaces libc's clock and random source once per process, so each run is a child
 //! process of this test. `ROADSTEAD_SEEDS=200` runs more seeds, and
 //! `ROADSTEAD_SEED=7 cargo test --test simulation` runs one, of the first layout unless the filter
-//! `arbiter` or `elections` follows. `ROADSTEAD_TRACE=info` (or another filter) prints the log.
+//! `arbiter`, `elections` or `round_trips` follows. `ROADSTEAD_TRACE=info` (or another filter)
+//! prints the log.
 
 // Tests fail by panicking, but clippy allows `unwrap` only in functions marked `#[test]`.
 #![allow(clippy::unwrap_used)]
@@ -26,6 +28,7 @@
 mod blobs;
 mod bucket;
 mod elections;
+mod round_trips;
 mod trace;
 mod traffic;
 mod two_voters;
@@ -46,10 +49,11 @@ use traffic::{SharedLedger, read_tag, run_confirmed_read_loop, run_pull_loop, ru
 use world::{Failure, Layout, NODES, POLL_INTERVAL, Power, World, run_machine};
 
 /// The name of each test, its layout, and how many seeds it runs by default.
-const TESTS: [(&str, Layout, u64); 3] = [
+const TESTS: [(&str, Layout, u64); 4] = [
     ("survives_partitions_and_power_loss", Layout::ThreeVoters, 2),
     ("fails_over_with_an_arbiter", Layout::TwoVoters, 1),
     ("elections_are_prompt_and_rare", Layout::DistantVoters, 1),
+    (round_trips::TEST, Layout::DistantVoters, 1),
 ];
 const MAX_CONCURRENT_RUNS: usize = 4;
 const ROUNDS: usize = 5;
@@ -70,7 +74,7 @@ fn main() {
             continue;
         }
         if let Some(seed) = number(SEED_ENV) {
-            println!("{}", simulate(layout, seed));
+            println!("{}", simulate(name, layout, seed));
             return;
         }
         run_seeds(name, number(SEEDS_ENV).unwrap_or(default_seeds));
@@ -325,7 +329,7 @@ async fn check_convergence(world: &World, ledger: &SharedLedger) -> Result<Strin
     ))
 }
 
-fn simulate(layout: Layout, seed: u64) -> String {
+fn simulate(test: &'static str, layout: Layout, seed: u64) -> String {
     mad_turmoil::rand::set_rng(StdRng::seed_from_u64(seed));
     let _clocks = mad_turmoil::time::SimClocksGuard::init();
     fastrand::seed(seed);
@@ -339,7 +343,7 @@ fn simulate(layout: Layout, seed: u64) -> String {
         files: blobs::disks(),
         ..World::default()
     });
-    let (min_latency, max_latency) = layout.latency();
+    let (min_latency, max_latency) = layout.latency(seed);
     let mut sim = turmoil::Builder::new()
         .simulation_duration(Duration::from_secs(1200))
         .tick_duration(Duration::from_millis(2))
@@ -357,7 +361,11 @@ fn simulate(layout: Layout, seed: u64) -> String {
     let result = Arc::new(Mutex::new(String::new()));
     let (result_slot, scenario_world) = (result.clone(), world.clone());
     sim.client("operator", async move {
-        let summary = run_scenario(scenario_world, SharedLedger::default()).await?;
+        let summary = if test == round_trips::TEST {
+            round_trips::run_scenario(scenario_world).await?
+        } else {
+            run_scenario(scenario_world, SharedLedger::default()).await?
+        };
         *result_slot.lock().unwrap() = summary;
         Ok(())
     });

@@ -48,7 +48,7 @@ fn digest(tag: &str, version: u64) -> String {
     Digest::of(Algorithm::Sha256, format!("{tag} {version}").as_bytes()).to_string()
 }
 
-fn put_manifest(
+pub fn put_manifest(
     tag: &str,
     version: u64,
     blobs: Vec<pb::BlobRef>,

@@ -72,9 +72,11 @@ impl Layout {
     }
 
     /// Returns the shortest and the longest one-way latency.
-    pub fn latency(self) -> (Duration, Duration) {
+    pub fn latency(self, seed: u64) -> (Duration, Duration) {
         let ms = Duration::from_millis;
         match self {
+            // Appends overlap only on links whose round trip always takes 10 ms or more.
+            Layout::ThreeVoters | Layout::TwoVoters if seed.is_multiple_of(2) => (ms(6), ms(40)),
             Layout::ThreeVoters | Layout::TwoVoters => (ms(1), ms(40)),
             Layout::DistantVoters => (ms(73), ms(75)),
         }

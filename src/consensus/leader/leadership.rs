@@ -13,9 +13,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::time::Duration;
 
+use futures_util::StreamExt;
+use futures_util::stream::FuturesUnordered;
 use openraft::async_runtime::WatchReceiver;
 use openraft::{RaftMetrics, ReadPolicy};
 use tokio::sync::watch;
+use tokio::time::Instant;
 use tokio_util::sync::DropGuard;
 
 use crate::consensus::leader::read_round::ReadRounds;
@@ -25,6 +28,7 @@ use crate::consensus::lease::inherited::{InheritedLeases, VOTES_HELD_SINCE};
 use crate::consensus::lease::votes::ReceivedVotes;
 use crate::consensus::node::RaftNode;
 use crate::consensus::raft::early_commit::Offers;
+use crate::consensus::raft::pacing;
 use crate::consensus::raft::types::TypeConfig;
 use crate::model::fault::Fault;
 use crate::model::proto::peer::v1 as peer;
@@ -282,7 +286,10 @@ impl Leader {
         let (poller, guard) = Loop::restarting(&self.node.tasks, "follower-poll").with_guard();
         let state = (self.clone(), leadership.clone());
         poller.run(state, move |(leader, leadership)| async move {
-            leader.poll_applied(&leadership, node).await;
+            tokio::join!(
+                leader.poll_applied(&leadership, node),
+                leader.poll_new_entries(&leadership, node)
+            );
         });
         guard
     }
@@ -291,18 +298,63 @@ impl Leader {
         let mut failures = 0u32;
         loop {
             let above = leadership.grants().applied(node);
-            let request = peer::AppliedRequest { above };
-            let peers = &self.node.peers;
-            match peers.applied(node, request, APPLIED_POLL_TIMEOUT * 3).await {
-                Ok(response) => {
-                    leadership.record_applied(node, response.applied);
-                    leadership.set_full(node, response.is_full);
-                    failures = 0;
-                }
-                Err(_) => {
-                    failures = failures.saturating_add(1);
-                    tokio::time::sleep(RETRY_BACKOFF.delay(failures)).await;
-                }
+            failures = self.poll_once(leadership, node, above, failures).await;
+        }
+    }
+
+    /// On a long link, sends another poll for each batch of new entries that writes may wait for.
+    /// [`Self::poll_applied`] has no poll at the node for a round trip after each response, and
+    /// would delay a write that overlaps another by up to that time.
+    async fn poll_new_entries(&self, leadership: &Leadership, node: NodeId) {
+        let peers = &self.node.peers;
+        let round_trip = || peers.min_round_trip(node).unwrap_or_default();
+        let mut synced = self.node.log.watch_synced();
+        let mut polls = FuturesUnordered::new();
+        let mut last_poll_at = Instant::now();
+        loop {
+            let pause = pacing::wait_to_call(round_trip(), polls.len(), last_poll_at);
+            let new_entries = async {
+                pause.await;
+                synced.changed().await
+            };
+            tokio::select! {
+                biased;
+                Some(_) = polls.next() => continue,
+                changed = new_entries => if changed.is_err() { return },
+            }
+            let last = *synced.borrow_and_update();
+            if let Some(last) = last
+                && pacing::is_long(round_trip())
+                && peers.is_reachable(node)
+                && self.may_be_fresh(node)
+            {
+                polls.push(self.poll_once(leadership, node, last.index.saturating_sub(1), 0));
+                last_poll_at = Instant::now();
+            }
+        }
+    }
+
+    /// Waits until `node` has applied an entry after `above` or the poll times out, and records the
+    /// response. Backs off after a failure. Returns the new number of consecutive `failures`.
+    async fn poll_once(
+        &self,
+        leadership: &Leadership,
+        node: NodeId,
+        above: u64,
+        failures: u32,
+    ) -> u32 {
+        let request = peer::AppliedRequest { above };
+        let peers = &self.node.peers;
+        match peers.applied(node, request, APPLIED_POLL_TIMEOUT * 3).await {
+            Ok(response) => {
+                leadership.record_applied(node, response.applied);
+                leadership.set_full(node, response.is_full);
+                0
+            }
+            Err(_) => {
+                let failures = failures.saturating_add(1);
+                tokio::time::sleep(RETRY_BACKOFF.delay(failures)).await;
+                failures
             }
         }
     }
