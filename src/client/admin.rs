@@ -122,6 +122,10 @@ impl Client {
         }
     }
 
+    pub(crate) fn uses_admin_socket(&self) -> bool {
+        self.is_socket
+    }
+
     /// Returns how messages name one of the servers.
     pub(crate) fn name_of<'a>(&'a self, server: &'a str) -> &'a str {
         if self.is_socket {

@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use tokio::net::TcpListener;
 
-use crate::api::admin::{Api, FileChecks, Walks};
+use crate::api::admin::{Api, FileChecks, SyncBatches, Walks};
 use crate::api::ops::{Health, Purpose};
 use crate::api::{admin, distribution, migration, ops};
 use crate::audit::Audit;
@@ -273,6 +273,7 @@ impl Node {
                 // Limits the number of long-running metadata queries.
                 walks: Walks::default(),
                 file_checks: FileChecks::default(),
+                sync_batches: SyncBatches::default(),
             };
             if config.usage_metrics {
                 gauges::start_usage(metadata.clone(), &metrics, &tasks);

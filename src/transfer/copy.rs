@@ -25,14 +25,17 @@ use crate::net::remote::{FetchedManifest, Mount};
 use crate::transfer::counts::Counts;
 use crate::transfer::error::TransferError;
 use crate::transfer::files::Bytestream;
+use crate::transfer::lanes::{BLOBS_PER_LANE, LANES, Ticket};
 use crate::transfer::ledger::Ledger;
 use crate::transfer::referrers::ReferrersIndex;
+use crate::transfer::sent_blobs::SentBlobs;
 use crate::transfer::source::Source;
 use crate::transfer::target::{TagMove, Target};
 use crate::util::locks::Locked;
 
-/// The number of blobs per manifest that are copied concurrently.
-const MAX_CONCURRENT_BLOBS: usize = 3;
+/// The number of blobs that all images together send concurrently. Each has a download and an upload
+/// open.
+const MAX_CONCURRENT_UPLOADS: usize = LANES * BLOBS_PER_LANE;
 /// A blob transfer fails if the source sends no data for this long.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The share of a bandwidth limit that each upload needs, in bytes per second. A node refuses a
@@ -47,6 +50,8 @@ pub(super) struct ImageMapping {
     pub target_repo: RepositoryName,
     /// Usually a tag, but a sync list may name an image by its digest.
     pub reference: Reference,
+    /// Set if the image can leave its lane to another image.
+    pub ticket: Option<Ticket>,
 }
 
 impl ImageMapping {
@@ -61,7 +66,16 @@ impl ImageMapping {
             source_repo: source_repo.to_owned(),
             target_repo: target_repo.map_err(|error| error.to_string())?,
             reference: reference.map_err(|error| error.to_string())?,
+            ticket: None,
         })
+    }
+
+    /// Calls [`Ticket::reserve`]. An image without a ticket stays in a lane.
+    pub async fn reserve(&self, bytes: u64) -> usize {
+        match &self.ticket {
+            Some(ticket) => ticket.reserve(bytes).await,
+            None => BLOBS_PER_LANE,
+        }
     }
 
     /// Returns the name at the target, as reports show it.
@@ -74,20 +88,6 @@ impl ImageMapping {
             Reference::Tag(tag) => Some(tag),
             Reference::Digest(_) => None,
         }
-    }
-}
-
-/// Maps each blob to a target repository that already has it, from which it can be mounted.
-#[derive(Default)]
-struct SentBlobs(Mutex<HashMap<Digest, BlobSlot>>);
-
-/// Locked while the blob is sent, so that images that share it upload it only once.
-type BlobSlot = Arc<tokio::sync::Mutex<Option<RepositoryName>>>;
-
-impl SentBlobs {
-    fn slot(&self, digest: &Digest) -> BlobSlot {
-        let mut slots = self.0.locked();
-        slots.entry(digest.clone()).or_default().clone()
     }
 }
 
@@ -132,8 +132,8 @@ impl BlobMeter {
 /// Returns how many uploads may share a bandwidth limit.
 fn max_uploads(bytes_per_second: u64) -> usize {
     match bytes_per_second {
-        0 => Semaphore::MAX_PERMITS,
-        rate => (rate / MIN_UPLOAD_RATE).clamp(1, u16::MAX.into()) as usize,
+        0 => MAX_CONCURRENT_UPLOADS,
+        rate => (rate / MIN_UPLOAD_RATE).clamp(1, MAX_CONCURRENT_UPLOADS as u64) as usize,
     }
 }
 
@@ -164,7 +164,7 @@ impl Copier {
             counts,
             link_files: false,
             is_scheduled: false,
-            sent: SentBlobs::default(),
+            sent: SentBlobs::new(),
             preexisting: Mutex::default(),
         }
     }
@@ -289,8 +289,9 @@ impl Copier {
                     self.copy_child(mapping, &child.digest, depth).await?;
                 }
             }
+            let concurrency = mapping.reserve(self.unsent_bytes(&manifest)).await;
             stream::iter(manifest.blobs.iter().map(Ok))
-                .try_for_each_concurrent(MAX_CONCURRENT_BLOBS, |blob| self.copy_blob(mapping, blob))
+                .try_for_each_concurrent(concurrency, |blob| self.copy_blob(mapping, blob))
                 .await?;
             let digest = &fetched.digest;
             let referrers = self.referrers(mapping, digest).await?;
@@ -313,6 +314,13 @@ impl Copier {
             put.await
         }
         .boxed()
+    }
+
+    /// Returns the size of the manifest's blobs that the target may still need.
+    fn unsent_bytes(&self, manifest: &Manifest) -> u64 {
+        let blobs = manifest.blobs.iter();
+        let unsent = blobs.filter(|blob| !self.sent.contains(&blob.digest));
+        unsent.map(|blob| blob.size).fold(0, u64::saturating_add)
     }
 
     async fn copy_child(
@@ -487,17 +495,15 @@ impl Copier {
         if blob.is_foreign() && !self.source.has_layer(source_repo, &blob.digest).await? {
             return Ok(());
         }
-        let (repo, slot) = (&mapping.target_repo, self.sent.slot(&blob.digest));
-        let mut stored_in = slot.lock().await;
-        if stored_in.as_ref() == Some(repo) {
-            return Ok(());
-        }
-        if !self.target.has_blob(repo, &blob.digest).await? {
+        let repo = &mapping.target_repo;
+        let store = move |stored_in: Option<RepositoryName>| async move {
+            if self.target.has_blob(repo, &blob.digest).await? {
+                return Ok(());
+            }
             let _permit = self.uploads.acquire().await;
-            self.send_blob(mapping, blob, stored_in.as_ref()).await?;
-        }
-        *stored_in = Some(repo.clone());
-        Ok(())
+            self.send_blob(mapping, blob, stored_in.as_ref()).await
+        };
+        self.sent.store_once(repo, &blob.digest, store).await
     }
 
     /// Mounts, links or uploads a blob. `stored_in` is another target repository that has it.
@@ -546,8 +552,8 @@ mod tests {
 
     #[test]
     fn a_low_rate_is_not_divided_until_uploads_look_like_slow_clients() {
-        let rates = [1000, 16_000, 100_000, 50_000_000];
-        assert_eq!(rates.map(max_uploads), [1, 1, 6, 3125]);
+        let rates = [1000, 16_000, 100_000, 50_000_000, 0];
+        assert_eq!(rates.map(max_uploads), [1, 1, 6, 18, 18]);
     }
 
     #[tokio::test(start_paused = true)]

@@ -79,6 +79,10 @@ impl TransferError {
         )
     }
 
+    pub(super) fn is_rate_limit(&self) -> bool {
+        matches!(self, TransferError::Remote(RemoteError::Limited(_)))
+    }
+
     /// Returns whether the request was not sent, because a proxy variable is invalid.
     pub fn is_invalid_proxy(&self) -> bool {
         matches!(self, TransferError::Remote(RemoteError::InvalidProxy(..)))

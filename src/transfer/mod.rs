@@ -24,6 +24,7 @@ mod docker_archive;
 mod error;
 mod files;
 mod filters;
+mod lanes;
 mod layout_index;
 #[cfg(test)]
 mod layout_tests;
@@ -39,6 +40,7 @@ mod resume;
 mod run;
 mod selection;
 mod selector;
+mod sent_blobs;
 mod source;
 mod stored_rule;
 mod tag;

@@ -20,6 +20,7 @@ use crate::model::sync::Action;
 use crate::transfer::copy::{Copier, ImageMapping};
 use crate::transfer::counts::Counts;
 use crate::transfer::error::TransferError;
+use crate::transfer::lanes::{LANES, Lanes, Ticket};
 use crate::transfer::selection::Claim;
 use crate::transfer::selector::ImageSelector;
 use crate::transfer::source::Source;
@@ -28,8 +29,11 @@ use crate::transfer::target::Target;
 use crate::util::backoff::Backoff;
 use crate::util::locks::Locked;
 
-/// The number of images that are compared and copied concurrently.
-const MAX_CONCURRENT_IMAGES: usize = 6;
+/// The number of small images that an import copies in addition to those in the lanes. Each uses one
+/// connection to the cluster.
+const MAX_SMALL_IMAGES: usize = 64;
+/// The same limit on the admin socket, which accepts few connections.
+const MAX_SMALL_IMAGES_ON_SOCKET: usize = 16;
 /// How far listing may run ahead of copying. A large queue makes the total known early.
 const MAX_QUEUED_IMAGES: usize = 100_000;
 /// The number of retries after a temporary registry failure.
@@ -47,6 +51,8 @@ pub struct Transfer {
     /// Distinguishes this transfer from others that share its counts.
     pass: u64,
     pub(super) options: Options,
+    lanes: Arc<Lanes>,
+    uses_admin_socket: bool,
     /// The attached tags, such as signatures, already copied with their image. An image with
     /// several tags would otherwise copy them again for each.
     copied_attachments: Mutex<HashSet<String>>,
@@ -65,6 +71,8 @@ impl Transfer {
             selector,
             pass: rand::random(),
             options: Options::default(),
+            lanes: Arc::new(Lanes::new(0)),
+            uses_admin_socket: false,
             copied_attachments: Mutex::default(),
         }
     }
@@ -102,21 +110,46 @@ impl Transfer {
     /// Limits the bandwidth. Zero means no limit.
     pub fn with_rate_limit(mut self, bytes_per_second: u64) -> Transfer {
         self.copier.limit_rate(bytes_per_second);
+        self.lanes = Arc::new(Lanes::new(bytes_per_second));
         self
+    }
+
+    /// Sets whether the cluster is reached through a node's admin socket.
+    pub fn on_admin_socket(mut self, uses_admin_socket: bool) -> Transfer {
+        self.uses_admin_socket = uses_admin_socket;
+        self
+    }
+
+    /// Returns how many images may be in flight outside the lanes. Only the cluster gets that load.
+    fn max_small_images(&self) -> usize {
+        let target = self.copier.target.addresses();
+        if !target.is_some_and(|target| target.current().is_own()) {
+            0
+        } else if self.uses_admin_socket {
+            MAX_SMALL_IMAGES_ON_SOCKET
+        } else {
+            MAX_SMALL_IMAGES
+        }
     }
 
     /// Copies all selected images. The failure of a single image is recorded as a difference, but
     /// an outage of either side ends the run with an error. A later run resumes from there.
     pub async fn run(&self) -> Result<(), TransferError> {
         let (queue, images) = mpsc::channel(MAX_QUEUED_IMAGES);
+        let max_small_images = self.max_small_images();
         let copy = ReceiverStream::new(images).map(Ok).try_for_each_concurrent(
-            MAX_CONCURRENT_IMAGES,
+            LANES + max_small_images,
             |(repository, tag): (String, String)| async move {
                 let target_repo = self
                     .selector
                     .target_repository(&repository, &tag)
                     .unwrap_or_default();
-                self.transfer_image(&repository, &target_repo, &tag).await
+                let ticket = match max_small_images {
+                    0 => None,
+                    _ => Some(self.lanes.clone().enter().await),
+                };
+                self.transfer_image(&repository, &target_repo, &tag, ticket)
+                    .await
             },
         );
         let work = async { tokio::try_join!(self.list_images(queue), copy).map(drop) };
@@ -235,6 +268,9 @@ impl Transfer {
             match work().await {
                 Err(error) if error.is_retryable() && retries < MAX_RETRIES && !is_futile() => {
                     retries += 1;
+                    if error.is_rate_limit() {
+                        self.lanes.throttle();
+                    }
                     for (side, generation) in generations.into_iter().flatten() {
                         side.fail_over(generation);
                     }
@@ -257,9 +293,11 @@ impl Transfer {
         repository: &str,
         target_repo: &str,
         tag: &str,
+        ticket: Option<Ticket>,
     ) -> Result<(), TransferError> {
         let image = format!("{target_repo}:{tag}");
-        let mapping = ImageMapping::parse(repository, target_repo, tag);
+        let mapping = ImageMapping::parse(repository, target_repo, tag)
+            .map(|mapping| ImageMapping { ticket, ..mapping });
         let completed = self.copier.counts.completed();
         let result = match &mapping {
             Ok(mapping) => match self.with_retries(|| self.sync(mapping)).await {
@@ -380,7 +418,7 @@ impl Transfer {
             if copied().insert(format!("{source_repo} {image}")) {
                 self.copier.counts.found.fetch_add(1, Ordering::Relaxed);
                 if let Err(error) =
-                    Box::pin(self.transfer_image(source_repo, target_repo, &tag)).await
+                    Box::pin(self.transfer_image(source_repo, target_repo, &tag, None)).await
                 {
                     self.record_difference(image, error.to_string());
                 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::SystemTime;
 
 use bytes::Bytes;
-use tokio::sync::OnceCell;
+use tokio::sync::{OnceCell, Semaphore};
 
 use crate::blobs::Address;
 use crate::model::oci::{Digest, Manifest, Reference};
@@ -16,6 +16,7 @@ use crate::transfer::addresses::Addresses;
 use crate::transfer::distribution_storage::DistributionStorage;
 use crate::transfer::error::TransferError;
 use crate::transfer::files::{Bytestream, Files};
+use crate::transfer::lanes::LANES;
 use crate::transfer::layouts::Layouts;
 use crate::transfer::reference::Aliases;
 use crate::transfer::resume;
@@ -44,6 +45,9 @@ pub struct Source {
     /// The referrers in each recently queried repository, for sources without a referrers API.
     referrers: Cache<String, Arc<OnceCell<Referrers>>, MAX_CACHED_REPOSITORIES>,
     location: Option<String>,
+    /// Limits the concurrent requests to a registry, except for tag listings and blob streams. More
+    /// images than that can be in flight.
+    requests: Semaphore,
 }
 
 impl Source {
@@ -53,6 +57,7 @@ impl Source {
             aliases: Aliases::new(),
             referrers: Cache::default(),
             location: None,
+            requests: Semaphore::new(LANES),
         }
     }
 
@@ -188,6 +193,7 @@ impl Source {
             Reference::Digest(digest) => return Ok(digest.clone()),
             Reference::Tag(tag) => tag.as_str(),
         };
+        let _permit = self.requests.acquire().await;
         match &self.kind {
             Kind::Registry(addresses) => match addresses.current().digest(repository, tag).await {
                 Ok(Some(digest)) => Ok(digest),
@@ -227,6 +233,7 @@ impl Source {
     ) -> Result<FetchedManifest, TransferError> {
         let bytes = match &self.kind {
             Kind::Registry(addresses) => {
+                let _permit = self.requests.acquire().await;
                 let remote = addresses.current();
                 return Ok(remote.manifest(repository, &digest.to_string()).await?);
             }
@@ -253,6 +260,7 @@ impl Source {
     ) -> Result<bool, TransferError> {
         let result = match &self.kind {
             Kind::Registry(addresses) => {
+                let _permit = self.requests.acquire().await;
                 let remote = addresses.current();
                 let result = remote.digest(repository, &digest.to_string()).await;
                 result.map(drop).map_err(TransferError::from)
@@ -274,6 +282,7 @@ impl Source {
     ) -> Result<bool, TransferError> {
         let result = match &self.kind {
             Kind::Registry(addresses) => {
+                let _permit = self.requests.acquire().await;
                 match addresses.current().blob_size(repository, digest).await {
                     // Some registries deny access to a blob that the repository does not have.
                     Err(RemoteError::Denied(..)) => return Ok(false),
@@ -330,6 +339,7 @@ impl Source {
     ) -> Result<Bytes, TransferError> {
         match &self.kind {
             Kind::Registry(addresses) => {
+                let _permit = self.requests.acquire().await;
                 Ok(addresses.current().small_blob(repository, digest).await?)
             }
             Kind::Storage(store) => store.small_blob(digest).await,
@@ -360,14 +370,14 @@ impl Source {
     ) -> Result<Vec<Digest>, TransferError> {
         let create = || Ok::<_, TransferError>(Arc::default());
         let cached = self.referrers.get_or_insert_with(repository, create)?;
-        if let Kind::Registry(addresses) = &self.kind
-            && !cached.initialized()
-            && let Some(listed) = addresses
-                .current()
-                .listed_referrers(repository, digest)
-                .await?
-        {
-            return Ok(listed);
+        if let Kind::Registry(addresses) = &self.kind {
+            let _permit = self.requests.acquire().await;
+            let remote = addresses.current();
+            if !cached.initialized()
+                && let Some(listed) = remote.listed_referrers(repository, digest).await?
+            {
+                return Ok(listed);
+            }
         }
         // The images of a repository share one scan.
         let scan = || self.read_referrers(repository);

@@ -164,7 +164,8 @@ impl<'a> StoredRule<'a> {
         let mut transfer = Transfer::new(source, target, self.selector, counts.clone())
             .overwriting(self.settings.overwrite)
             .only_adding(self.settings.only_new)
-            .with_rate_limit(self.settings.bytes_per_second);
+            .with_rate_limit(self.settings.bytes_per_second)
+            .on_admin_socket(true);
         transfer.copier.is_scheduled = true;
         transfer.run().await.map_err(|error| error.to_string())?;
         counts.report_unmatched(&only);

@@ -322,6 +322,10 @@ impl<'a> TagSync<'a> {
             if self.direction == Direction::Import && self.local.needs_import {
                 return self.copy().await.map(drop);
             }
+            if self.local.can_record && !self.local.is_recorded {
+                // Lets the next image start while the record is committed.
+                mapping.reserve(0).await;
+            }
             self.record(&self.source).await?;
         }
         if self.direction == Direction::Import {

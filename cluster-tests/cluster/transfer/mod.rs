@@ -6,6 +6,7 @@ mod changeover;
 mod ecr;
 mod harbor;
 mod hosted_lists;
+mod in_flight;
 mod link;
 mod progress;
 mod quay;

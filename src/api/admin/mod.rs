@@ -38,5 +38,5 @@ mod webhooks;
 #[cfg(test)]
 pub(crate) use crate::health::tests::sample as sample_status;
 pub use backup::STALENESS;
-pub use call::{Api, FileChecks, Walks};
+pub use call::{Api, FileChecks, SyncBatches, Walks};
 pub use router::{router, routes};

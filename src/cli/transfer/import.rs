@@ -198,7 +198,8 @@ impl ImportArgs {
             let transfer = Transfer::new(source, target, selection, counts.clone())
                 .only_comparing(compare_only)
                 .with_history(self.history)
-                .linking(self.link);
+                .linking(self.link)
+                .on_admin_socket(client.uses_admin_socket());
             self.options.copy(transfer, counts, &mut progress).await?;
         }
         self.options.report_unmatched(counts);

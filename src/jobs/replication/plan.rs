@@ -10,7 +10,7 @@ use crate::model::timestamp;
 use crate::state::query::NodeInfo;
 use crate::transfer::parse_cron;
 
-/// A run uses about twenty connections of the admin socket, which must stay available.
+/// A run uses up to about 35 connections of the admin socket, which must stay available.
 const MAX_RUNS_PER_NODE: usize = 2;
 /// A run that has not reported for this long is assigned again, even if its node is reachable.
 const SILENCE_TIMEOUT_MS: u64 = 10 * 60_000;

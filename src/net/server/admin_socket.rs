@@ -20,8 +20,8 @@ use crate::util::loops::{Loop, Source};
 use crate::util::tasks::Tasks;
 use crate::util::unix_socket::socket_address;
 
-/// Maximum concurrent connections. An import uses about twenty.
-const MAX_CONNECTIONS: usize = 64;
+/// Maximum concurrent connections. An import uses up to about 35.
+const MAX_CONNECTIONS: usize = 128;
 /// After this time a connection accepts no new requests.
 const MAX_CONNECTION_AGE: Duration = Duration::from_secs(600);
 /// Additional time for the last request, which may be uploading a large layer for an import.

@@ -8,6 +8,7 @@ use tokio::time::timeout_at;
 
 use crate::api::admin::call::error::ApiError;
 use crate::api::admin::call::file_checks::FileChecks;
+use crate::api::admin::call::sync_batches::SyncBatches;
 use crate::auth::Login;
 use crate::cluster::repair::Repair;
 use crate::consensus::{Metadata, Profile};
@@ -38,6 +39,8 @@ pub struct Api {
     pub walks: Walks,
     /// The checks of blob files that precede the removal of a region.
     pub file_checks: FileChecks,
+    /// The writes to the sync ledger that wait to be committed together.
+    pub sync_batches: SyncBatches,
 }
 
 /// Limits the number of concurrent long metadata queries, each of which occupies a blocking thread

@@ -17,6 +17,7 @@ mod nodes;
 mod query;
 mod route;
 mod schema;
+mod sync_batches;
 
 pub use api::*;
 pub use body::*;
@@ -31,3 +32,5 @@ pub(crate) use in_use::unpullable_in_use;
 pub use nodes::*;
 pub use query::*;
 pub use route::*;
+pub use sync_batches::SyncBatches;
+pub(crate) use sync_batches::SyncRole;

@@ -7,10 +7,11 @@ use axum::Json;
 use axum::extract::{Path, State};
 
 use crate::api::admin::call::{
-    Api, ApiError, ApiResult, Body, Caller, PathParam, QueryParams, Route, invalid_image,
-    parse_query, route,
+    Api, ApiError, ApiResult, Body, Caller, PathParam, QueryParams, Route, SyncRole, invalid_image,
+    parse_query, route, unavailable,
 };
 use crate::api::endpoints;
+use crate::audit::Outcome;
 use crate::model::access::Rights;
 use crate::model::oci::{ImageName, Reference};
 use crate::model::proto::state::v1 as pb;
@@ -18,6 +19,7 @@ use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::sync::{ImageDetails, Origin, PeerQuery, SyncResponse, SyncState, SyncedDigest};
 use crate::state::query::SyncPeer;
 
+const ACTION: &str = "sync-record";
 const PEER_HINT: &str = "specify the remote repository with `?peer=HOST/REPOSITORY`";
 const MAX_PEER_BYTES: usize = 700;
 
@@ -113,18 +115,42 @@ async fn record(
     let may_be_imported =
         state.peer_is_upstream || upstream.is_some_and(|upstream| upstream.settings.open);
     if state.origin != Origin::Cached || !may_be_imported {
-        let command = Command::RecordSync(pb::RecordSync {
-            repository: image.repository.to_string(),
-            peer: peer.ledger_name(),
-            tags: vec![pb::SyncedTag {
-                tag: image.reference.to_string(),
-                digest: synced.digest.clone(),
-            }],
-        });
         let detail = format!("{} at {}", synced.digest, peer.name);
-        caller
-            .commit("sync-record", &image, detail, command)
-            .await?;
+        commit(&api, &caller, &image, peer.ledger_name(), &synced, detail).await?;
     }
     Ok(Json(synced))
+}
+
+/// Writes a ledger entry, in one log entry with those of concurrent requests, and audits it.
+async fn commit(
+    api: &Api,
+    caller: &Caller,
+    image: &ImageName,
+    ledger_name: String,
+    synced: &SyncedDigest,
+    detail: String,
+) -> Result<(), ApiError> {
+    let tag = pb::SyncedTag {
+        tag: image.reference.to_string(),
+        digest: synced.digest.clone(),
+    };
+    let repository = image.repository.to_string();
+    let committed = match api.sync_batches.join(repository, ledger_name, tag).await {
+        SyncRole::Committer(batch) => {
+            let command = Command::RecordSync(batch.record.clone());
+            let index = caller.commit(ACTION, image, detail, command).await?;
+            batch.confirm(index);
+            return Ok(());
+        }
+        SyncRole::Member(index) => caller.audit_if_canceled(ACTION, image, index).await,
+    };
+    let Ok(index) = committed else {
+        let reason = "the record was not confirmed and may or may not have been applied";
+        let event = caller.event(ACTION, image, Outcome::Failed);
+        caller.audit(event.with_detail(reason));
+        return Err(unavailable(reason));
+    };
+    let event = caller.event(ACTION, image, Outcome::Done);
+    caller.audit(event.with_detail(detail).at_index(index));
+    Ok(())
 }
