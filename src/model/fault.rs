@@ -20,6 +20,8 @@ faults! {
     KeepsImportsCached: "state::machine::tests::provenance::a_push_or_an_import_promotes_a_cached_image",
     // An import or export moves a tag back although someone has moved it at the target.
     RevertsPromotions: "jobs::retention::lifecycle_tests::sequence::needed_images_stay_pullable_and_deleted_images_restorable",
+    // A resumed export skips the manifests that are stored but missing from `index.json`.
+    TrustsUnlistedManifests: "transfer::layout_tests::an_export_lists_the_manifests_that_an_interrupted_one_has_stored",
     // A cached image that lacks content is reported as complete.
     ReportsHollowImagesAsComplete: "jobs::retention::lifecycle_tests::sequence::needed_images_stay_pullable_and_deleted_images_restorable",
     // A region changes its release without a turn, because it is down for a moment.

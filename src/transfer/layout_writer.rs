@@ -12,6 +12,7 @@ use futures_util::StreamExt;
 use tokio::fs;
 use tokio::io::AsyncWriteExt;
 
+use crate::model::fault::Fault;
 use crate::model::oci::{Descriptor, Digest, Hasher, Manifest, RepositoryName};
 use crate::net::remote::FetchedManifest;
 use crate::transfer::error::TransferError;
@@ -103,8 +104,9 @@ impl LayoutWriter {
         repository: &RepositoryName,
         digest: &Digest,
     ) -> Result<bool, TransferError> {
-        if !self.has_blob(repository, digest).await {
-            return Ok(false);
+        let is_stored = self.has_blob(repository, digest).await;
+        if !is_stored || Fault::TrustsUnlistedManifests.is_injected() {
+            return Ok(is_stored);
         }
         let (repository, digest) = (repository.clone(), digest.clone());
         self.with_indexes(move |indexes| Ok(indexes.open(&repository)?.lists(&digest)))
