@@ -299,6 +299,10 @@ impl Copier {
                 .await?;
             let from = match tag {
                 Some(tag_move) => {
+                    if tag_move.needs_announcement {
+                        let ledger = self.ledger(mapping);
+                        ledger.announce(&mapping.reference, digest).await?;
+                    }
                     self.reread_target_tag(mapping, tag_move, &fetched.digest)
                         .await?
                 }

@@ -68,6 +68,20 @@ impl<'a> Ledger<'a> {
         }
     }
 
+    /// Announces that the target's tag is about to move to `digest`, so that the next run recognizes
+    /// the move even if this one ends before it records it.
+    pub async fn announce(
+        &self,
+        reference: &Reference,
+        digest: &Digest,
+    ) -> Result<(), TransferError> {
+        if let Some((cluster, image)) = self.image(reference) {
+            let announced = cluster.announce_sync(&image, &self.peer, digest, self.direction);
+            announced.await?;
+        }
+        Ok(())
+    }
+
     /// Records that both sides have `digest`, unless `state` shows that this is impossible or
     /// unnecessary.
     pub async fn record(
@@ -76,8 +90,12 @@ impl<'a> Ledger<'a> {
         state: &SyncState,
         digest: &Digest,
     ) -> Result<(), TransferError> {
-        // Skip the write if a current ledger entry already has this digest.
-        let is_known = state.is_recorded && state.synced == Some(digest.to_string());
+        // Skip the write if a current ledger entry already has this digest, unless the write is needed
+        // to end an announcement.
+        let is_known = state.is_recorded
+            && state.synced == Some(digest.to_string())
+            && state.pending_import.is_none()
+            && state.pending_export.is_none();
         if state.can_record
             && !is_known
             && let Some((cluster, image)) = self.image(reference)

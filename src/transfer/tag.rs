@@ -334,11 +334,27 @@ impl<'a> TagSync<'a> {
         Ok(())
     }
 
+    /// Returns whether a move of the target's tag away from `from` would contradict a ledger entry
+    /// until it is recorded. A new tag has no entry.
+    fn needs_announcement(&self, from: Option<&Digest>) -> bool {
+        let may_have_entry = self.local.synced.is_some() || from.is_some();
+        self.local.can_record && may_have_entry && !self.is_same()
+    }
+
     /// Copies the image, and returns the cluster's state from just after the tag was written.
     async fn copy(&self) -> Result<SyncState, TransferError> {
         let (copier, mapping, repo) = (self.copier, self.mapping, &self.mapping.source_repo);
         let fetched = copier.source.manifest(repo, &self.source).await?;
         let (mut from, mut at_ms) = (self.target.clone(), None);
+        // The next announcement replaces that of the interrupted run.
+        if let Some(target) = &self.target
+            && !self.is_same()
+            && self
+                .local
+                .is_unrecorded(self.direction, &target.to_string())
+        {
+            self.record(target).await?;
+        }
         if self.direction == Direction::Export {
             // Cache whether the target had this image before the upload, for its other tags.
             copier.target_registry_had(mapping, &self.source).await?;
@@ -355,6 +371,7 @@ impl<'a> TagSync<'a> {
             tag,
             from: from.as_ref(),
             at_ms,
+            needs_announcement: self.needs_announcement(from.as_ref()),
         });
         copier.copy(mapping, fetched, tag, 0).await?;
         // Read the state again: the first read may have come during an election, and the move must
@@ -387,6 +404,7 @@ impl<'a> TagSync<'a> {
                     tag,
                     from: current.as_ref(),
                     at_ms: None,
+                    needs_announcement: self.needs_announcement(current.as_ref()),
                 };
                 copier.copy(self.mapping, fetched, Some(tag_move), 0).await
             };

@@ -17,6 +17,8 @@ pub(super) struct TagMove<'a> {
     pub from: Option<&'a Digest>,
     /// The time to record for an imported tag, by which retention policies determine its age.
     pub at_ms: Option<u64>,
+    /// Whether the sync ledger must know of the move before it is made.
+    pub needs_announcement: bool,
 }
 
 enum Kind {

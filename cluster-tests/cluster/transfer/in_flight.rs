@@ -13,7 +13,7 @@ use crate::harness::client::Image;
 use crate::harness::cluster::Cluster;
 use crate::harness::commands::command;
 use crate::harness::migration::{
-    KillOnDrop, TRANSFER_TIMEOUT, assert_transferred, import, push, serve,
+    KillOnDrop, TRANSFER_TIMEOUT, assert_transferred, export, import, push, serve,
 };
 use crate::harness::wait::eventually;
 
@@ -97,4 +97,39 @@ async fn small_images_wait_for_their_commits_together_and_are_all_recorded() {
         assert_eq!(state["is_recorded"], true, "{state}");
     }
     assert_transferred(&import(&cluster, &[&source]), IMAGES as u64, 0);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_tag_that_a_killed_transfer_has_not_recorded_still_follows_the_source() {
+    let (other, cluster) = tokio::join!(Cluster::start(1), Cluster::start(1));
+    let host = other.registry(0);
+    let is_record =
+        |request: &str| request.starts_with("PUT /api/v1/sync/") && !request.contains("pending");
+    for (direction, from, to) in [("import", &other, &cluster), ("export", &cluster, &other)] {
+        let (from, to) = (from.client(0), to.client(0));
+        // One tag is new, and the other has a ledger entry when the transfer is killed.
+        let names = ["new", "moved"].map(|tag| format!("{direction}:{tag}"));
+        let args = [host.as_str(), "--only", direction];
+        let run = || match direction {
+            "import" => import(&cluster, &args),
+            _ => export(&cluster, &args),
+        };
+        push(&from, &names[1], &Image::small("recorded")).await;
+        assert_transferred(&run(), 0, 1);
+        for name in &names {
+            push(&from, name, &Image::small(&format!("{name} unrecorded"))).await;
+        }
+        let gate = Gate::in_front_of(cluster.registry(0), is_record).await;
+        let killed = gate.spawn(&[direction, &host, "--only", direction]);
+        gate.wait_for_requests(names.len()).await;
+        drop(killed);
+        for name in &names {
+            push(&from, name, &Image::small(name)).await;
+        }
+        assert_transferred(&run(), 0, 2);
+        for name in &names {
+            let (repository, tag) = name.split_once(':').unwrap();
+            to.pull(repository, tag, &Image::small(name)).await.unwrap();
+        }
+    }
 }

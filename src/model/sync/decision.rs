@@ -7,14 +7,35 @@
 //! Without `overwrite`, a tag moves only if the target still has that digest (invariant I15), so a
 //! change made at the target is never lost. If no digest was recorded, the tag moves only when its
 //! origin (pushed, imported or cached) and its history show that the target is behind.
+//!
+//! A sync can be interrupted after it has moved a tag and before it has recorded that. It therefore
+//! announces the digest first. If the target has the announced digest, that counts as recorded.
+
+use schemars::JsonSchema;
+use serde::{Deserialize, Serialize};
 
 use crate::model::fault::Fault;
 use crate::model::sync::state::{Origin, SyncState};
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+#[schemars(rename = "SyncDirection")]
 pub enum Direction {
     Import,
     Export,
+}
+
+impl SyncState {
+    /// Returns whether an interrupted sync has moved the target's tag to `target`, its current
+    /// digest, without recording that.
+    pub fn is_unrecorded(&self, direction: Direction, target: &str) -> bool {
+        let pending = match direction {
+            Direction::Import if self.origin == Origin::Imported => self.pending_import.as_deref(),
+            Direction::Import => None,
+            Direction::Export => self.pending_export.as_deref(),
+        };
+        pending == Some(target) && self.history.iter().any(|digest| digest == target)
+    }
 }
 
 /// What a sync does with one tag.
@@ -65,7 +86,13 @@ impl<'a> Comparison<'a> {
     /// [`Comparison::probes`] before this run.
     pub fn decide(&self, peer_has_probe: bool) -> Action {
         let (local, remote) = (self.local, self.remote);
-        let (digest, synced) = (local.digest.as_deref(), local.synced.as_deref());
+        let digest = local.digest.as_deref();
+        let target = match self.direction {
+            Direction::Import => digest,
+            Direction::Export => remote,
+        };
+        let unrecorded = target.filter(|target| local.is_unrecorded(self.direction, target));
+        let synced = unrecorded.or(local.synced.as_deref());
         let remote_is_in_history = self.moves_since_remote().is_some();
         let may_copy = match self.direction {
             _ if digest == remote => return Action::Same,

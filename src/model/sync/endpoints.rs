@@ -5,6 +5,7 @@ use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
 use crate::model::endpoint::{Access, Parameter, endpoints};
+use crate::model::sync::decision::Direction;
 use crate::model::sync::state::SyncState;
 
 const IMAGE: Parameter = Parameter {
@@ -72,6 +73,10 @@ pub struct ImageDetails {
 #[derive(Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct SyncedDigest {
-    /// A current or former digest of the tag.
+    /// A current or former digest of the tag, or with `pending`, the digest that it is about to get.
     pub digest: String,
+    /// Announces that a transfer in this direction is about to move the target's tag, instead of
+    /// recording an agreement. Has no effect on a tag without a ledger entry.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub pending: Option<Direction>,
 }

@@ -34,6 +34,10 @@ pub struct SyncState {
     pub synced: Option<String>,
     /// Whether the tag has moved here since that agreement, even if it moved back.
     pub moved_since_sync: bool,
+    /// The digest to which an import has begun to move the tag since that agreement.
+    pub pending_import: Option<String>,
+    /// The digest to which an export has begun to move the peer's tag since that agreement.
+    pub pending_export: Option<String>,
     /// Whether the sync ledger has an entry that is newer than the tag's last move.
     pub is_recorded: bool,
     /// Whether the caller can write a ledger entry now.

@@ -10,7 +10,7 @@ use crate::model::endpoint::Endpoint;
 use crate::model::oci::{Digest, ImageName};
 use crate::model::pulls::BLOCKED;
 use crate::model::sync::{
-    GetSyncState, ImageDetails, PeerQuery, RecordSync, SyncState, SyncedDigest,
+    Direction, GetSyncState, ImageDetails, PeerQuery, RecordSync, SyncState, SyncedDigest,
 };
 use crate::model::untagged::{ListUntagged, UntaggedManifests, UntaggedQuery};
 use crate::net::remote::client::Remote;
@@ -100,6 +100,37 @@ impl Remote {
         peer: &str,
         digest: &Digest,
     ) -> Result<(), RemoteError> {
+        match self.put_sync(image, peer, digest, None).await {
+            Err(RemoteError::Refused(name, reason)) => Err(RemoteError::Refused(
+                name,
+                format!("recording the sync failed: {reason}"),
+            )),
+            result => result,
+        }
+    }
+
+    /// Announces that a transfer is about to move its target's tag to `digest`. Does nothing if the
+    /// server rejects the call, as 0.8.0 does.
+    pub(crate) async fn announce_sync(
+        &self,
+        image: &ImageName,
+        peer: &str,
+        digest: &Digest,
+        direction: Direction,
+    ) -> Result<(), RemoteError> {
+        match self.put_sync(image, peer, digest, Some(direction)).await {
+            Err(RemoteError::Refused(..)) => Ok(()),
+            result => result,
+        }
+    }
+
+    async fn put_sync(
+        &self,
+        image: &ImageName,
+        peer: &str,
+        digest: &Digest,
+        pending: Option<Direction>,
+    ) -> Result<(), RemoteError> {
         let record = RecordSync {
             image: image.to_string(),
             query: PeerQuery {
@@ -107,18 +138,13 @@ impl Remote {
             },
             body: SyncedDigest {
                 digest: digest.to_string(),
+                pending,
             },
         };
         let path = record.target();
         let mut request = RemoteRequest::new(RecordSync::METHOD, "", &path)
             .header(header::CONTENT_TYPE, "application/json");
         request.body = serde_json::json!(record.body).to_string().into();
-        match self.with_timeout(self.send(request)).await {
-            Err(RemoteError::Refused(name, reason)) => Err(RemoteError::Refused(
-                name,
-                format!("recording the sync failed: {reason}"),
-            )),
-            response => response.map(drop),
-        }
+        self.with_timeout(self.send(request)).await.map(drop)
     }
 }

@@ -13,7 +13,7 @@ use crate::api::admin::call::{
 use crate::api::endpoints;
 use crate::audit::Outcome;
 use crate::model::access::Rights;
-use crate::model::oci::{ImageName, Reference};
+use crate::model::oci::{Digest, ImageName, Reference};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::sync::{ImageDetails, Origin, PeerQuery, SyncResponse, SyncState, SyncedDigest};
@@ -96,7 +96,9 @@ async fn record(
     Body(synced): Body<SyncedDigest>,
 ) -> ApiResult<SyncedDigest> {
     let (image, peer, state) = read(&api, &caller, path, query).await?;
-    if !state.history.contains(&synced.digest) && state.digest.as_ref() != Some(&synced.digest) {
+    let is_known =
+        state.history.contains(&synced.digest) || state.digest.as_ref() == Some(&synced.digest);
+    if !is_known && synced.pending.is_none() {
         let message = format!("{image} has never pointed to this digest");
         return Err(ApiError::invalid(
             message,
@@ -108,6 +110,23 @@ async fn record(
             "cannot record the sync: the request has no tag or peer, the cluster version is below 13, or this account has reached its limit of peers",
             "check `can_record` in the response to GET",
         ));
+    }
+    if let (Some(direction), Reference::Tag(tag)) = (synced.pending, &image.reference) {
+        // An invalid digest would make the state machine refuse the whole batch.
+        if let Err(error) = synced.digest.parse::<Digest>() {
+            return Err(ApiError::invalid(error, "specify the digest of a manifest"));
+        }
+        // Requiring an entry bounds the number of pending entries.
+        let entry = api
+            .metadata
+            .view()
+            .sync_entry(&image.repository, &peer, tag)?;
+        if entry.is_some() {
+            let detail = format!("{} pending with {}", synced.digest, peer.name);
+            let name = peer.pending_name(direction);
+            commit(&api, &caller, &image, name, &synced, detail).await?;
+        }
+        return Ok(Json(synced));
     }
     // With an entry, an import would mistake the eviction of a cached tag for a deletion. An `open`
     // upstream is a pull-through cache that also accepts pushes and imports.

@@ -56,6 +56,71 @@ fn decide(replica: &Replica, direction: Direction, remote: u8) -> Action {
     .decide(true)
 }
 
+fn announce(peer: &SyncPeer, direction: Direction, manifest: u8) -> Body {
+    Body::RecordSync(pb::RecordSync {
+        repository: "app".into(),
+        peer: peer.pending_name(direction),
+        tags: vec![pb::SyncedTag {
+            tag: "prod".into(),
+            digest: digest(manifest).to_string(),
+        }],
+    })
+}
+
+/// I15.
+#[test]
+fn an_import_continues_only_from_the_move_that_it_has_announced() {
+    let (shared, reader) = (peer("up/app", None), peer("up/app", Some("reader")));
+    let other = peer("other/app", None);
+    for (announcer, direction, announced, is_import, expected) in [
+        (&shared, Direction::Import, 101, true, Action::Copy),
+        (&shared, Direction::Import, 101, false, Action::Conflict),
+        (&shared, Direction::Import, 103, true, Action::Conflict),
+        (&shared, Direction::Export, 101, true, Action::Conflict),
+        (&reader, Direction::Import, 101, true, Action::Conflict),
+        (&other, Direction::Import, 101, true, Action::Conflict),
+    ] {
+        let mut replica = Replica::new();
+        replica.propose_ok(put(push_prod(100)));
+        replica.propose_ok(record_sync(&shared, 100));
+        replica.propose_ok(announce(announcer, direction, announced));
+        replica.propose_ok(put(pb::PutManifest {
+            import: is_import.then(pb::Import::default),
+            ..push_prod(101)
+        }));
+        let action = decide(&replica, Direction::Import, 102);
+        assert_eq!(
+            action, expected,
+            "{announcer:?} {direction:?} {announced} {is_import}"
+        );
+    }
+}
+
+/// I15.
+#[test]
+fn the_announcement_of_an_export_applies_until_the_next_record() {
+    let (mut replica, shared) = (Replica::new(), peer("up/app", None));
+    replica.propose_ok(put(push_prod(100)));
+    replica.propose_ok(record_sync(&shared, 100));
+    replica.propose_ok(put(push_prod(101)));
+    replica.propose_ok(announce(&shared, Direction::Export, 101));
+    replica.propose_ok(put(push_prod(102)));
+    for (remote, expected) in [
+        (100, Action::Copy),
+        (101, Action::Copy),
+        (103, Action::Conflict),
+    ] {
+        assert_eq!(
+            decide(&replica, Direction::Export, remote),
+            expected,
+            "{remote}"
+        );
+    }
+    // After this record, 101 at the peer is a rollback.
+    replica.propose_ok(record_sync(&shared, 102));
+    assert_eq!(decide(&replica, Direction::Export, 101), Action::Conflict);
+}
+
 #[test]
 fn a_private_entry_does_not_let_an_import_move_a_tag() {
     let (mut replica, reader) = (Replica::new(), peer("up/app", Some("reader")));

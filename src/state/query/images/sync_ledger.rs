@@ -5,6 +5,9 @@
 //! entries. Any other account has private entries, for a limited number of peers, which only that
 //! account reads.
 //!
+//! A *pending* entry announces a move that may not have been recorded yet. It applies until the next
+//! agreement.
+//!
 //! An item's *provenance* says whether it was pushed, imported or cached. Provenance and the ledger
 //! are both recorded from cluster version 13 on.
 
@@ -14,7 +17,7 @@ use std::io;
 use crate::db::decode::invalid;
 use crate::model::oci::{Digest, Reference, RepositoryName, Tag};
 use crate::model::proto::state::v1 as pb;
-use crate::model::sync::{Origin, SyncState, peer_name};
+use crate::model::sync::{Direction, Origin, SyncState, peer_name};
 use crate::model::upstream::Upstream;
 use crate::state::keys;
 use crate::state::machine::images::provenance::{Provenance, tagged_at_ms};
@@ -46,11 +49,24 @@ impl SyncPeer {
         }
     }
 
+    /// Returns the value for `RecordSync::peer` of a pending entry.
+    pub fn pending_name(&self, direction: Direction) -> String {
+        pending_name(&self.ledger_name(), direction)
+    }
+
     /// Returns whether this peer is the repository's source at `upstream`.
     fn is_upstream(&self, upstream: &Upstream, repository: &RepositoryName) -> bool {
         let url = reqwest::Url::parse(&upstream.settings.address).ok();
         url.zip(upstream.remote_name(repository))
             .is_some_and(|(url, remote_name)| self.name == peer_name(url.authority(), remote_name))
+    }
+}
+
+/// Only the names of pending entries start with a line feed.
+fn pending_name(ledger_name: &str, direction: Direction) -> String {
+    match direction {
+        Direction::Import => format!("\nimport\n{ledger_name}"),
+        Direction::Export => format!("\nexport\n{ledger_name}"),
     }
 }
 
@@ -107,8 +123,9 @@ impl View {
     ) -> io::Result<()> {
         // Read the ledger first. A concurrent write can then make the tag look changed, but never
         // unchanged.
-        let shared = self.ledger_entry(repository, &peer.name, tag)?;
-        let entry = shared.max(self.ledger_entry(repository, &peer.ledger_name(), tag)?);
+        let pending_import = self.pending_entry(repository, peer, tag, Direction::Import)?;
+        let pending_export = self.pending_entry(repository, peer, tag, Direction::Export)?;
+        let entry = self.sync_entry(repository, peer, tag)?;
         let record = self.tag_record(repository, tag)?;
         let history = self.tag_history(repository, tag)?;
         let last_move = history.first().map_or(0, |record| record.index);
@@ -134,6 +151,10 @@ impl View {
         state.moved_since_sync = agreement
             .as_ref()
             .is_some_and(|(index, _)| *index < last_move);
+        let agreed_at = agreement.as_ref().map_or(0, |(index, _)| *index);
+        let if_newer = |(index, digest): (u64, String)| (index > agreed_at).then_some(digest);
+        state.pending_import = pending_import.and_then(if_newer);
+        state.pending_export = pending_export.and_then(if_newer);
         state.synced = agreement.map(|(_, digest)| digest);
         if let Some(record) = record {
             state.origin = self.tag_origin(repository, &record, &history)?;
@@ -147,6 +168,29 @@ impl View {
             .filter(|digest| !digest.is_empty())
             .collect();
         Ok(())
+    }
+
+    /// Returns the newer of the shared entry and the caller's private one.
+    pub(crate) fn sync_entry(
+        &self,
+        repository: &RepositoryName,
+        peer: &SyncPeer,
+        tag: &Tag,
+    ) -> io::Result<Option<(u64, String)>> {
+        let shared = self.ledger_entry(repository, &peer.name, tag)?;
+        Ok(shared.max(self.ledger_entry(repository, &peer.ledger_name(), tag)?))
+    }
+
+    /// Like [`View::sync_entry`], for the pending entries.
+    fn pending_entry(
+        &self,
+        repository: &RepositoryName,
+        peer: &SyncPeer,
+        tag: &Tag,
+        direction: Direction,
+    ) -> io::Result<Option<(u64, String)>> {
+        let shared = self.ledger_entry(repository, &pending_name(&peer.name, direction), tag)?;
+        Ok(shared.max(self.ledger_entry(repository, &peer.pending_name(direction), tag)?))
     }
 
     /// Returns the log index and the digest of an entry.
