@@ -1609,6 +1609,7 @@ export type RetentionOf = {
 };
 
 export type RetentionPlan = {
+  allows_concurrent_runs: boolean;
   going: number;
   is_much: boolean;
   prefix: string;
@@ -1913,6 +1914,8 @@ export type StoreRequest = {
 
 export type StoreState = "ok" | "failing" | "unknown";
 
+export type SyncDirection = "import" | "export";
+
 export type SyncState = {
   absent_platforms: Array<string>;
   block: string | null;
@@ -1933,11 +1936,14 @@ export type SyncState = {
   omitted_layers: Array<string>;
   origin: Origin;
   peer_is_upstream: boolean;
+  pending_export: string | null;
+  pending_import: string | null;
   synced: string | null;
 };
 
 export type SyncedDigest = {
   digest: string;
+  pending?: SyncDirection | null;
 };
 
 export type TagHistory = {
