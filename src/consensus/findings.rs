@@ -9,7 +9,6 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::consensus::commit_progress::CommitProgress;
 use crate::model::conditions::{Code, Condition};
 use crate::model::expiry::Expiry;
 use crate::model::rollout::NodeReport;
@@ -82,10 +81,17 @@ pub(crate) struct Latest {
     pub blocks_pushes: bool,
     /// When each missing route between two responding nodes was first seen.
     pub missing_routes: BTreeMap<(NodeId, NodeId), std::time::Instant>,
-    pub commit_progress: CommitProgress,
+    pub commit_wait: Option<CommitWait>,
     pub waiting: WaitingNodes,
     /// The state of this node's last rollout, if its Helm release takes turns.
     pub rollout: Option<NodeReport>,
+}
+
+/// Since when this node has led with a quorum and with unapplied entries, without applying any.
+pub(crate) struct CommitWait {
+    pub term: u64,
+    pub applied: u64,
+    pub since: std::time::Instant,
 }
 
 /// How long a node counts as waiting. It asks again every second, unless other nodes are slow to answer.

@@ -24,7 +24,6 @@
 //! | `Admission`, `Reconciler` | Joins; removals and role or address changes |
 
 pub(crate) mod arbiter;
-mod commit_progress;
 mod erase;
 mod error;
 pub(crate) mod findings;

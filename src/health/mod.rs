@@ -13,6 +13,7 @@ mod certificate_dates;
 mod checks;
 mod clocks;
 mod collect;
+mod commit_progress;
 mod drill_report;
 mod drills;
 mod inputs;

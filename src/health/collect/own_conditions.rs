@@ -6,6 +6,7 @@ use std::time::Instant;
 use crate::auth::login_history::Urgency;
 use crate::consensus::findings::Scan;
 use crate::health::collect::sources::Sources;
+use crate::health::commit_progress;
 use crate::model::access::AccountName;
 use crate::model::conditions::{Code, Condition, abridged, codes};
 use crate::model::space::ADVICE;
@@ -104,7 +105,7 @@ impl Sources {
     fn have_writes_stalled(&self) -> bool {
         let (raft, local) = (self.metadata.status(), self.peers.identity().node());
         let mut latest = self.metadata.findings().latest();
-        latest.commit_progress.observe(&raft, local, Instant::now())
+        commit_progress::observe(&mut latest.commit_wait, &raft, local, Instant::now())
     }
 
     /// Describes the certificate files that this node has rejected, or that do not suit all clients.

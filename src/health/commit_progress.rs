@@ -5,31 +5,31 @@
 
 use std::time::{Duration, Instant};
 
-use crate::consensus::status::RaftStatus;
+use crate::consensus::RaftStatus;
+use crate::consensus::findings::CommitWait;
 use crate::model::topology::NodeId;
 
 /// Shorter than the time for which a push waits, and longer than the deadline of an append.
 const MAX_COMMIT_WAIT: Duration = Duration::from_secs(10);
 
-/// Since when this node has led with a quorum and with unapplied entries, without applying any.
-#[derive(Default)]
-pub(crate) struct CommitProgress {
-    /// The term and the applied index, and when they were first observed.
-    waiting: Option<((u64, u64), Instant)>,
-}
-
-impl CommitProgress {
-    /// Records the state of the node `local`, and returns whether its writes have stalled.
-    pub(crate) fn observe(&mut self, raft: &RaftStatus, local: NodeId, now: Instant) -> bool {
-        if raft.leader != Some(local) || !raft.writable || raft.last_log <= raft.applied {
-            self.waiting = None;
-            return false;
-        }
-        let position = (raft.term, raft.applied);
-        self.waiting.take_if(|(earlier, _)| *earlier != position);
-        let (_, since) = self.waiting.get_or_insert((position, now));
-        now.saturating_duration_since(*since) >= MAX_COMMIT_WAIT
+/// Records the state of the node `local` in `wait`, and returns whether its writes have stalled.
+pub(super) fn observe(
+    wait: &mut Option<CommitWait>,
+    raft: &RaftStatus,
+    local: NodeId,
+    now: Instant,
+) -> bool {
+    if raft.leader != Some(local) || !raft.writable || raft.last_log <= raft.applied {
+        *wait = None;
+        return false;
     }
+    wait.take_if(|wait| (wait.term, wait.applied) != (raft.term, raft.applied));
+    let wait = wait.get_or_insert(CommitWait {
+        term: raft.term,
+        applied: raft.applied,
+        since: now,
+    });
+    now.saturating_duration_since(wait.since) >= MAX_COMMIT_WAIT
 }
 
 #[cfg(test)]
@@ -65,12 +65,17 @@ mod tests {
             ("a follower", |raft| raft.leader = Some(NodeId(2)), false),
         ];
         for (case, change, is_stalled) in changes {
-            let (mut progress, start) = (CommitProgress::default(), Instant::now());
+            let (mut wait, start) = (None, Instant::now());
             let mut changed = waiting_leader();
             change(&mut changed);
-            assert!(!progress.observe(&waiting_leader(), LOCAL, start));
-            assert!(!progress.observe(&changed, LOCAL, start + MAX_COMMIT_WAIT / 2));
-            let found = progress.observe(&waiting_leader(), LOCAL, start + MAX_COMMIT_WAIT);
+            assert!(!observe(&mut wait, &waiting_leader(), LOCAL, start));
+            assert!(!observe(
+                &mut wait,
+                &changed,
+                LOCAL,
+                start + MAX_COMMIT_WAIT / 2
+            ));
+            let found = observe(&mut wait, &waiting_leader(), LOCAL, start + MAX_COMMIT_WAIT);
             assert_eq!(found, is_stalled, "{case}");
         }
     }
