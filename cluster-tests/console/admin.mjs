@@ -165,6 +165,14 @@ export function adminTests({ current, go, row, button, act, remember }) {
     assert.deepEqual((await cluster.api('GET', '/repositories/lab/old')).tags.map(({ tag }) => tag), ['stable', 'v1']);
   });
 
+  testAs('admin', 'the usage is shown by a node that rejects `brief`', async page => {
+    const refusal = { status: 400, json: { error: { code: 'INVALID', message: 'unknown field `brief`' } } };
+    await page.route(/\/api\/v1\/usage\?brief=true$/, route => route.fulfill(refusal));
+    await go('usage');
+    await page.getByRole('heading', { name: 'Total usage over time' }).waitFor();
+    assert.equal(await page.getByText('unknown field').count(), 0);
+  });
+
   testAs('admin', 'a replication rule is added, run, paused, edited and removed', async (page, cluster, t) => {
     const rule = row('Replication rules', 'vendor'), path = '/replication-rules/vendor';
     // A failed rule would make the cluster unhealthy for later tests.

@@ -1,6 +1,6 @@
 // Who takes how much, since when, and what is in the bin.
 
-import { html, useState } from './vendor/preact-htm.js';
+import { html, useEffect, useState } from './vendor/preact-htm.js';
 import { named, useLive } from './api.js';
 import { Restore, binRows, useDeletion } from './deletion.js';
 import { Answer, Bar, Command, Table, Time } from './ui.js';
@@ -34,7 +34,12 @@ function Quota({ used, limit, refused, children }) {
 }
 
 function Prefixes() {
-  const live = useLive('/usage?brief=true', 10000);
+  const [isBrief, setBrief] = useState(true);
+  const live = useLive(isBrief ? '/usage?brief=true' : '/usage', 10000);
+  // During a rolling upgrade, the request can reach a node of 0.8.0, which rejects `brief`.
+  useEffect(() => {
+    if (live.problem?.status === 400) setBrief(false);
+  }, [live.problem]);
   const [selected, setShown] = useState();
   // The first row is the widest prefix: `*` for registry administrators.
   const shown = selected ?? live.data?.prefixes[0]?.prefix;
