@@ -1,7 +1,7 @@
 //! A model checker for the replication rules: receipts, garbage collection, eviction, drains,
 //! removals, boots and snapshots.
 //!
-//! It covers the D and G invariants, A1 to A6 and A8 of
+//! It covers the D and G invariants, A1 to A6, A8 and A36 of
 //! `docs/development/architecture/invariants.md`. A search explores every ordering of events. Each
 //! rule is also disabled once, to show that the search detects the resulting harm.
 //!
@@ -16,8 +16,8 @@
 //! - `normal.rs`, `search.rs`: state deduplication and the search.
 //! - `exhaustive.rs`, `injected_faults.rs`, `walks.rs`: the tests.
 //! - `bucket.rs`: a separate model of failover on a shared bucket.
-//! - `leases.rs`: a separate model of full and partial read leases.
-//! - `arbiter/`: a separate model of Raft with two voters and an arbiter.
+//! - `leases.rs`: a separate model of full and partial read leases (A9).
+//! - `arbiter/`: a separate model of Raft with two voters and an arbiter (A31 to A35).
 //!
 //! Not modeled:
 //! - Raft. There is a single log. Terms, elections and lost entries are left to openraft.
