@@ -120,7 +120,14 @@ async fn blob(
         let message = "a witness does not store or fetch blobs";
         return Err(ApiError::conflict(message, hint));
     };
-    let read = api.metadata.read(|view| view.blob_absence(&digest)).await?;
+    let mut read = api.metadata.read(|view| view.blob_absence(&digest)).await?;
+    // An untagged push may have stored the blob again.
+    if read.value == Some(Absence::Lost) {
+        read = api
+            .metadata
+            .full_read(|view| view.blob_absence(&digest))
+            .await?;
+    }
     let absence = read.value.filter(|_| read.staleness.is_none());
     let lost = || {
         let message = "the blob is lost: no region stores it";
