@@ -9,6 +9,7 @@ use serde_json::json;
 use crate::harness::admin::{fetch_bearer_token, put_policy};
 use crate::harness::client::{Image, media_type, sha256};
 use crate::harness::cluster::Cluster;
+use crate::harness::released::{PREVIOUS_RELEASE, killed_cluster};
 use crate::harness::wait::eventually;
 
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -46,6 +47,20 @@ async fn manifest_request(
     let token = fetch_bearer_token(&client, &format!("repository:app:{actions}")).await;
     let path = format!("/v2/app/manifests/{reference}");
     client.anonymous().request(method, &path).bearer_auth(token)
+}
+
+/// A leader of the previous release announces a tag to webhooks before every region has it.
+#[tokio::test(flavor = "multi_thread")]
+async fn the_leader_confirms_a_missing_tag_until_the_upgrade_is_finalized() {
+    let (mut cluster, _) = killed_cluster(PREVIOUS_RELEASE).await;
+    cluster.run_all().await;
+    cluster.wait_healthy(TIMEOUT).await;
+    for i in 0..3 {
+        let request = cluster
+            .client(i)
+            .request(Method::GET, "/v2/app/manifests/missing");
+        assert_confirms_miss(&cluster, i, request).await;
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -26,6 +26,7 @@ use crate::registry::types::{ManifestPut, Precondition, PutManifest};
 use crate::registry::upstream::completion::Platforms;
 use crate::registry::upstream::origin::{Origin, not_recorded};
 use crate::registry::upstream::tags::{Checked, Lookup};
+use crate::state::machine::version::VERSION_WITH_VISIBLE_EVENTS;
 use crate::state::machine::{MAX_DELETE_STEPS, is_precondition_met};
 use crate::state::query::{Referrer, StoredManifest};
 use crate::state::{Provenance, Scope, View};
@@ -69,10 +70,7 @@ impl Repository {
             }
             Reference::Tag(_) => {
                 let read = metadata.read(query).await?;
-                // A cache's tag may have just been fetched by another region, for this request.
-                let proves_miss = read.value.is_none()
-                    && (self.is_push_check()
-                        || self.registry.view().upstream_of(&self.name)?.is_none());
+                let proves_miss = read.value.is_none() && self.lease_proves_missing_tag()?;
                 (read, proves_miss)
             }
             // A wrong 404 only makes this client push the manifest again.
@@ -99,6 +97,14 @@ impl Repository {
             staleness,
             applied_index: read.applied_index,
         })
+    }
+
+    fn lease_proves_missing_tag(&self) -> Result<bool, Error> {
+        let view = self.registry.view();
+        // A cache's tag may have just been fetched by another region, for this request.
+        Ok(self.is_push_check()
+            || view.supports(VERSION_WITH_VISIBLE_EVENTS)?
+                && view.upstream_of(&self.name)?.is_none())
     }
 
     /// Counts a read of the manifest as a pull, for retention and eviction. The reads of probes, drills

@@ -116,6 +116,10 @@ pub(crate) const VERSION_WITH_LEARNER_MAINTENANCE: u32 = 19;
 /// A push of a stored manifest can be committed before the peers have issued their receipts.
 pub(crate) const VERSION_WITH_RETAGS: u32 = 19;
 
+/// Every leader sends an event only after all fresh nodes have applied it. Below this version, the
+/// receiver of a webhook can request a tag that a fresh node still lacks.
+pub(crate) const VERSION_WITH_VISIBLE_EVENTS: u32 = 19;
+
 /// Every command is protobuf. Before, some are [JSON](crate::state::machine::json_commands).
 pub(crate) const VERSION_WITH_PROTOBUF_COMMANDS: u32 = 19;
 
