@@ -52,8 +52,8 @@ use world::{Failure, Layout, NODES, POLL_INTERVAL, Power, World, run_machine};
 const TESTS: [(&str, Layout, u64); 4] = [
     ("survives_partitions_and_power_loss", Layout::ThreeVoters, 2),
     ("fails_over_with_an_arbiter", Layout::TwoVoters, 1),
-    ("elections_are_prompt_and_rare", Layout::DistantVoters, 1),
-    (round_trips::TEST, Layout::DistantVoters, 1),
+    ("elections_are_prompt_and_rare", Layout::Distant, 1),
+    (round_trips::TEST, Layout::Distant, 1),
 ];
 const MAX_CONCURRENT_RUNS: usize = 4;
 const ROUNDS: usize = 5;
@@ -254,7 +254,7 @@ async fn run_scenario(world: Arc<World>, ledger: SharedLedger) -> Result<String,
         match world.layout {
             Layout::ThreeVoters => run_rounds(&world, &ledger).await,
             Layout::TwoVoters => two_voters::run_rounds(&world, &ledger).await,
-            Layout::DistantVoters => elections::run_rounds(&world, &ledger).await,
+            Layout::Distant => elections::run_rounds(&world, &ledger).await,
         }
     };
     tokio::select! {

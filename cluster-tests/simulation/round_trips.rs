@@ -14,7 +14,7 @@ use super::traffic::put_manifest;
 use super::world::{Failure, POLL_INTERVAL, World};
 
 pub const TEST: &str = "writes_take_no_extra_round_trips";
-/// That of `Layout::DistantVoters`.
+/// That of `Layout::Distant`.
 const ROUND_TRIP: Duration = Duration::from_millis(150);
 /// The simulated time for all nodes to become voters, obtain leases and measure their links.
 const SETTLING_TIME: Duration = Duration::from_secs(20);

@@ -60,14 +60,14 @@ pub enum Layout {
     /// Two voters with an arbiter, and a learner.
     TwoVoters,
     /// Three voters with a round trip of 150 ms.
-    DistantVoters,
+    Distant,
 }
 
 impl Layout {
     pub fn nodes(self) -> &'static [&'static str] {
         match self {
             Layout::ThreeVoters => &NODES,
-            Layout::TwoVoters | Layout::DistantVoters => &REGIONS,
+            Layout::TwoVoters | Layout::Distant => &REGIONS,
         }
     }
 
@@ -78,14 +78,14 @@ impl Layout {
             // Appends overlap only on links whose round trip always takes 10 ms or more.
             Layout::ThreeVoters | Layout::TwoVoters if seed.is_multiple_of(2) => (ms(6), ms(40)),
             Layout::ThreeVoters | Layout::TwoVoters => (ms(1), ms(40)),
-            Layout::DistantVoters => (ms(73), ms(75)),
+            Layout::Distant => (ms(73), ms(75)),
         }
     }
 
     fn profile(self) -> Profile {
         match self {
             Layout::ThreeVoters | Layout::TwoVoters => Profile::Local,
-            Layout::DistantVoters => Profile::Global,
+            Layout::Distant => Profile::Global,
         }
     }
 
