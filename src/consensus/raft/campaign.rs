@@ -3,7 +3,8 @@
 //! openraft waits for its leader lease, and then for a whole election timeout. The second wait does
 //! not keep a leader in office, because a leader stops sending once its own lease has expired. This
 //! module therefore starts one pre-vote when the lease and the vote hold have ended. If that fails,
-//! openraft's timer repeats it.
+//! openraft's timer repeats it. A leader that still answers pings is only overloaded and may resume,
+//! so it gets the whole timeout.
 //!
 //! The timing affects only availability. Voters check the lease, the hold and the log as usual.
 
@@ -65,6 +66,15 @@ fn max_silence(node: &RaftNode, voters: &[NodeId]) -> Duration {
     leader_lease(node).max(VOTE_HOLD) + heartbeat * turn(contender(node.id()), &others)
 }
 
+/// Returns whether the leader has answered a ping after it had missed two heartbeats.
+fn has_outlived_heartbeats(
+    since_heartbeat: Duration,
+    since_ping: Duration,
+    heartbeat_interval: Duration,
+) -> bool {
+    since_heartbeat.saturating_sub(since_ping) > heartbeat_interval * 2
+}
+
 /// Starts a pre-vote once each time that the leader falls silent, until the node stops.
 pub(crate) async fn campaign_after_silence(node: Arc<RaftNode>, leader: Arc<Leader>) {
     let own_id = node.id();
@@ -72,14 +82,14 @@ pub(crate) async fn campaign_after_silence(node: Arc<RaftNode>, leader: Arc<Lead
         let leader_id = NodeId(state.vote_ref().leader_id.node_id);
         let voters = voter_nodes(state.membership_state.effective().membership());
         let others = Vec::from_iter(voters.filter(|id| *id != own_id && *id != leader_id));
-        Some((state.last_leader_contact()?, others))
+        Some((state.last_leader_contact()?, leader_id, others))
     };
     let campaign = async {
         let mut handled_contact = None;
         // The metrics lag, so they could miss a vote that this node has just granted.
         while let Some(following) = inspect(&node.raft, read).await {
-            let following = following.filter(|(contact, _)| handled_contact != Some(*contact));
-            let Some((contact, others)) = following else {
+            let following = following.filter(|(contact, ..)| handled_contact != Some(*contact));
+            let Some((contact, leader_id, others)) = following else {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             };
@@ -91,6 +101,11 @@ pub(crate) async fn campaign_after_silence(node: Arc<RaftNode>, leader: Arc<Lead
                 continue;
             }
             handled_contact = Some(contact);
+            let heartbeat = Duration::from_millis(node.raft.config().heartbeat_interval);
+            let since_ping = node.peers.silent_for(leader_id);
+            if has_outlived_heartbeats(contact.elapsed(), since_ping, heartbeat) {
+                continue;
+            }
             // A stalled or halted node turns its elections off, which a trigger would override.
             if node.raft.runtime_config().is_elect_enabled() && !node.is_withdrawn() {
                 // Fails only if Raft has stopped.
@@ -116,6 +131,17 @@ pub(super) async fn wait_for_expiring_lease(node: &RaftNode) {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn only_a_ping_after_the_missed_heartbeats_shows_a_live_leader() {
+        let ms = Duration::from_millis;
+        for (since_ping_ms, is_alive) in
+            [(100, true), (1_500, true), (1_800, false), (2_900, false)]
+        {
+            let found = has_outlived_heartbeats(ms(2_000), ms(since_ping_ms), ms(200));
+            assert_eq!(found, is_alive, "{since_ping_ms}");
+        }
+    }
 
     /// Returns the turn of each contender. The node with ID `witness`, if any, is a witness.
     fn turns(ids: &[u64], witness: Option<u64>) -> Vec<u32> {
