@@ -1,8 +1,8 @@
 //! Starts a follower's campaign as soon as it can succeed.
 //!
-//! openraft waits for its leader lease, and then for a whole election timeout. The second wait does
-//! not keep a leader in office, because a leader stops sending once its own lease has expired. This
-//! module therefore starts one pre-vote when the lease and the vote hold have ended. If that fails,
+//! openraft waits for its leader lease, and then for a whole election timeout. After a crash or a
+//! partition, the second wait only delays the failover. This module therefore starts one
+//! pre-vote when the lease and the vote hold have ended. If that fails,
 //! openraft's timer repeats it. A leader that still answers pings is only overloaded and may resume,
 //! so it gets the whole timeout.
 //!
