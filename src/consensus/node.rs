@@ -4,7 +4,7 @@
 use std::collections::BTreeSet;
 use std::io;
 use std::path::PathBuf;
-use std::sync::atomic::AtomicU64;
+use std::sync::atomic::{AtomicBool, AtomicU64};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -97,6 +97,8 @@ pub(crate) struct RaftNode {
     pub log_state: watch::Sender<LogState>,
     /// Published by `arbiter/access.rs`. Why the arbiter does not vote for this node, if that is known.
     pub arbiter_refusal: Mutex<Option<&'static str>>,
+    /// Published by `raft/campaign.rs`. Whether the leader's heartbeats have recently been late.
+    pub heartbeats_were_late: AtomicBool,
 }
 
 impl RaftNode {

@@ -211,6 +211,7 @@ impl Metadata {
             keyring,
             erased_up_to: Default::default(),
             arbiter_refusal: Default::default(),
+            heartbeats_were_late: Default::default(),
             metrics,
             stop: tasks.stop_token().child_token(),
             tasks,

@@ -3,16 +3,18 @@
 //! openraft waits for its leader lease, and then for a whole election timeout. After a crash or a
 //! partition, the second wait only delays the failover. This module therefore starts one
 //! pre-vote when the lease and the vote hold have ended. If that fails,
-//! openraft's timer repeats it. A leader that still answers pings is only overloaded and may resume,
-//! so it gets the whole timeout.
+//! openraft's timer repeats it. A leader that still answers pings, or whose heartbeats have recently
+//! been late, may be only overloaded, so it gets the whole timeout.
 //!
 //! The timing affects only availability. Voters check the lease, the hold and the log as usual.
 
 use std::sync::Arc;
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use openraft::RaftState;
 use openraft::async_runtime::Instant as _;
+use openraft::type_config::alias::InstantOf;
 
 use crate::consensus::arbiter::member::voter_nodes;
 use crate::consensus::leader::leadership::Leader;
@@ -22,13 +24,44 @@ use crate::consensus::raft::core_state::inspect;
 use crate::consensus::raft::types::TypeConfig;
 use crate::model::topology::NodeId;
 
-/// How often a node without a leader checks for one. Shorter than [`VOTE_HOLD`], so that it notices
-/// a leader before a campaign against that leader is due.
-const POLL_INTERVAL: Duration = Duration::from_secs(1);
+type Instant = InstantOf<TypeConfig>;
+
+/// How often a node reads the time of its last contact with the leader.
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Two consecutive polls find contacts that are further apart only if the leader, the link or this
+/// node has stalled. Exceeds [`POLL_INTERVAL`] plus the longest heartbeat interval.
+const LATE_GAP: Duration = Duration::from_secs(1);
+/// How long a late heartbeat rules out an early campaign.
+const LATENESS_MEMORY: Duration = Duration::from_mins(1);
 /// openraft's lease includes its last instant.
 const EXPIRY_MARGIN: Duration = Duration::from_millis(1);
 /// The longest time that a pre-vote request waits for the end of this node's leader lease.
 const MAX_LEASE_WAIT: Duration = Duration::from_secs(1);
+
+/// Detects silences that ended without a change of leader.
+#[derive(Default)]
+struct Punctuality {
+    last_contact: Option<(NodeId, Instant)>,
+    late_contact: Option<Instant>,
+}
+
+impl Punctuality {
+    /// Records the result of a poll: the leader and its last contact, if this node follows one.
+    fn observe(&mut self, contact: Option<(NodeId, Instant)>) {
+        if let (Some((leader, before)), Some((current_leader, at))) = (self.last_contact, contact)
+            && leader == current_leader
+            && at.saturating_duration_since(before) > LATE_GAP
+        {
+            self.late_contact = Some(at);
+        }
+        self.last_contact = contact;
+    }
+
+    fn was_recently_late(&self, now: Instant) -> bool {
+        self.late_contact
+            .is_some_and(|at| now.saturating_duration_since(at) < LATENESS_MEMORY)
+    }
+}
 
 /// A voter that could replace the leader. The greatest campaigns first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -86,8 +119,12 @@ pub(crate) async fn campaign_after_silence(node: Arc<RaftNode>, leader: Arc<Lead
     };
     let campaign = async {
         let mut handled_contact = None;
+        let mut punctuality = Punctuality::default();
         // The metrics lag, so they could miss a vote that this node has just granted.
         while let Some(following) = inspect(&node.raft, read).await {
+            punctuality.observe(following.as_ref().map(|(at, id, _)| (*id, *at)));
+            let was_late = punctuality.was_recently_late(Instant::now());
+            node.heartbeats_were_late.store(was_late, Ordering::Relaxed);
             let following = following.filter(|(contact, ..)| handled_contact != Some(*contact));
             let Some((contact, leader_id, others)) = following else {
                 tokio::time::sleep(POLL_INTERVAL).await;
@@ -97,13 +134,13 @@ pub(crate) async fn campaign_after_silence(node: Arc<RaftNode>, leader: Arc<Lead
             let delay = max_silence(&node, &others).saturating_sub(contact.elapsed());
             let delay = delay.max(vote_delay);
             if !delay.is_zero() {
-                tokio::time::sleep(delay).await;
+                tokio::time::sleep(delay.min(POLL_INTERVAL)).await;
                 continue;
             }
             handled_contact = Some(contact);
             let heartbeat = Duration::from_millis(node.raft.config().heartbeat_interval);
             let since_ping = node.peers.silent_for(leader_id);
-            if has_outlived_heartbeats(contact.elapsed(), since_ping, heartbeat) {
+            if was_late || has_outlived_heartbeats(contact.elapsed(), since_ping, heartbeat) {
                 continue;
             }
             // A stalled or halted node turns its elections off, which a trigger would override.
@@ -122,6 +159,9 @@ pub(super) async fn wait_for_expiring_lease(node: &RaftNode) {
     let Some(contact) = node.raft_metrics().last_leader_contact else {
         return;
     };
+    if node.heartbeats_were_late.load(Ordering::Relaxed) {
+        return;
+    }
     let remaining = leader_lease(node).saturating_sub(contact.elapsed());
     if !remaining.is_zero() && remaining <= MAX_LEASE_WAIT {
         tokio::time::sleep(remaining).await;
@@ -130,7 +170,10 @@ pub(super) async fn wait_for_expiring_lease(node: &RaftNode) {
 
 #[cfg(test)]
 mod tests {
+    use clap::ValueEnum;
+
     use super::*;
+    use crate::consensus::raft::timing::Profile;
 
     #[test]
     fn only_a_ping_after_the_missed_heartbeats_shows_a_live_leader() {
@@ -140,6 +183,42 @@ mod tests {
         {
             let found = has_outlived_heartbeats(ms(2_000), ms(since_ping_ms), ms(200));
             assert_eq!(found, is_alive, "{since_ping_ms}");
+        }
+    }
+
+    /// Returns whether heartbeats count as late at `now_ms`. Each poll has a leader and a time of contact.
+    fn was_late(polls: &[Option<(u64, u64)>], now_ms: u64) -> bool {
+        let start = Instant::now();
+        let at = |ms| start + Duration::from_millis(ms);
+        let mut punctuality = Punctuality::default();
+        for poll in polls {
+            punctuality.observe(poll.map(|(leader, ms)| (NodeId(leader), at(ms))));
+        }
+        punctuality.was_recently_late(at(now_ms))
+    }
+
+    #[test]
+    fn a_silence_that_the_leader_ends_is_remembered_for_a_minute() {
+        let polls = [0, 0, 1_500, 1_900].map(|ms| Some((1, ms)));
+        assert!(was_late(&polls, 2_000));
+        assert!(was_late(&polls, 61_000));
+        assert!(!was_late(&polls, 62_000));
+    }
+
+    #[test]
+    fn a_lasting_silence_or_a_failover_is_not_a_late_heartbeat() {
+        assert!(!was_late(
+            &[0, 400, 800, 800].map(|ms| Some((1, ms))),
+            4_000
+        ));
+        assert!(!was_late(&[Some((1, 0)), Some((2, 3_000))], 3_000));
+        assert!(!was_late(&[Some((1, 0)), None, Some((1, 9_000))], 9_000));
+    }
+
+    #[test]
+    fn no_profile_has_late_heartbeats_on_schedule() {
+        for profile in Profile::value_variants() {
+            assert!(profile.timing().heartbeat + POLL_INTERVAL < LATE_GAP);
         }
     }
 
