@@ -56,9 +56,9 @@ impl StatusInputs {
         let needs_quorum_for_tags = !self.linearizable_prefixes.is_empty();
         let pulls = if needs_quorum_for_tags { Degraded } else { Yes };
         let lost_quorum = (!has_quorum).then(|| self.lost_quorum());
-        let without_writes = self.halted_log().into_iter().chain(lost_quorum);
+        let without_writes = [self.halted_log(), lost_quorum, self.stalled_writes()];
+        let without_writes = without_writes.into_iter().flatten();
         all.extend(without_writes.map(|it| it.with_effect(pulls, No)));
-        all.extend(self.stalled_writes());
         if !has_quorum && needs_quorum_for_tags {
             all.push(
                 codes::TAG_READS_FAIL

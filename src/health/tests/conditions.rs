@@ -88,6 +88,17 @@ fn stalled_writes_of_the_leader_stop_pushes_in_every_region() {
 }
 
 #[test]
+fn stalled_writes_degrade_pulls_that_need_the_leader() {
+    let mut inputs = three_regions(&[1, 2, 3]);
+    let leader = inputs.raft.leader.unwrap();
+    let stall = codes::WRITES_STALLED.of_region("r", [leader], "stalled");
+    inputs.reported.insert(leader, vec![stall]);
+    inputs.linearizable_prefixes.insert("team".to_owned());
+    let service = inputs.service(&inputs.verdict().conditions, leader);
+    assert_eq!((service.pulls, service.pushes), (Degraded, No));
+}
+
+#[test]
 fn unmet_ack_advises_ending_a_drain() {
     let mut inputs = three_regions(&[1, 2, 3]);
     inputs.policies[0].ack = 3;
