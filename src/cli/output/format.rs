@@ -1,6 +1,6 @@
 //! Formats timestamps, optional values and the staleness warning for table output.
 
-use crate::model::timestamp;
+use crate::model::{timestamp, units};
 
 /// Formats Unix milliseconds as `YYYY-MM-DD HH:MM:SS` in UTC.
 pub fn time(at_ms: u64) -> String {
@@ -20,7 +20,8 @@ pub fn or_dash(value: Option<impl ToString>) -> String {
 pub fn staleness_warning(staleness_ms: Option<u64>) -> String {
     match staleness_ms {
         Some(ms) => format!(
-            "\nwarning: this region has had no contact with the leader for {ms} ms; the results may be stale\n"
+            "\nwarning: this region has had no contact with the leader for {}; the results may be stale\n",
+            units::approximate_duration(ms.div_ceil(1000))
         ),
         None => String::new(),
     }
