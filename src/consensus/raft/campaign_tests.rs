@@ -93,6 +93,15 @@ impl Follower {
         server.serve_append(request).await.unwrap();
     }
 
+    /// Receives every heartbeat on time for `duration`.
+    async fn hear_leader(&self, profile: Profile, duration: Duration) {
+        let end = Instant::now() + duration;
+        while Instant::now() < end {
+            sleep(profile.timing().heartbeat).await;
+            self.append(Vec::new()).await;
+        }
+    }
+
     async fn grants_pre_vote(&self) -> bool {
         let request = peer::VoteRequest {
             vote: Some(pb::Vote {
@@ -121,13 +130,32 @@ async fn campaigns_when_the_lease_and_the_vote_hold_have_ended() {
     for profile in [Profile::Local, Profile::Continental, Profile::Global] {
         let max_silence = profile.timing().election_max.max(VOTE_HOLD);
         let follower = Follower::start(profile, &[]).await;
+        follower.hear_leader(profile, max_silence * 3).await;
+        sleep(max_silence - TOLERANCE).await;
+        assert!(!follower.has_campaigned(), "{profile}");
+        sleep(TOLERANCE * 2).await;
+        assert!(follower.has_campaigned(), "{profile}");
+        follower.stop().await;
+    }
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_leader_that_has_been_late_gets_the_whole_timeout_for_a_minute() {
+    let profile = Profile::Global;
+    let max_silence = profile.timing().election_max;
+    for (punctual_seconds, is_early) in [(0, false), (50, false), (61, true)] {
+        let follower = Follower::start(profile, &[]).await;
         for _ in 0..3 {
             sleep(max_silence - TOLERANCE).await;
-            assert!(!follower.has_campaigned(), "{profile}");
+            assert!(!follower.has_campaigned());
             follower.append(Vec::new()).await;
         }
+        let punctual = Duration::from_secs(punctual_seconds);
+        follower.hear_leader(profile, punctual).await;
         sleep(max_silence + TOLERANCE).await;
-        assert!(follower.has_campaigned(), "{profile}");
+        assert_eq!(follower.has_campaigned(), is_early, "{punctual_seconds}");
+        sleep(max_silence * 2).await;
+        assert!(follower.has_campaigned(), "{punctual_seconds}");
         follower.stop().await;
     }
 }
