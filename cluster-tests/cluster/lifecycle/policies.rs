@@ -403,6 +403,15 @@ async fn ack_policy_sets_required_regions_per_prefix() {
     .await;
     let image = Image::small("needs three");
     assert_eq!(client.push("careful/app", "v2", &image).await.unwrap(), 503);
+    // An index has no blobs to replicate, and must not move a tag either.
+    let stored = Image::small("careful/app");
+    let index = Image::index(&[("amd64", &stored)]);
+    let refused = client.put_manifest("careful/app", "v1", index.manifest);
+    let refused = refused.await.unwrap();
+    assert_eq!(refused.status(), 503);
+    let message = refused.text().await.unwrap();
+    assert!(message.contains("set 'careful' on-unmet"), "{message}");
+    client.pull("careful/app", "v1", &stored).await.unwrap();
     let message = set(&cluster, up, &["set", "careful", "ack=2"]);
     assert!(
         message.contains("undo: roadstead policy set careful ack=3"),

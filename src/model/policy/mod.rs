@@ -38,8 +38,8 @@ pub(crate) use copies::{
     ALL_COPIES, COPIES_AFTER_REMOVAL, DURABLE_COPIES, format_copies, required_copies,
 };
 pub(crate) use delegate::Delegate;
-pub(crate) use effective::Effective;
 pub use effective::{Defaults, resolve};
+pub(crate) use effective::{Effective, Resolved};
 pub use glob::TagPattern;
 pub(crate) use glob::matches as matches_glob;
 pub(crate) use help::KeyHelp;

@@ -339,6 +339,9 @@ impl ManifestWriter {
         };
         let mut retagged = None;
         if !is_fetched && !is_recommit {
+            if push.present.is_empty() {
+                self.wait_for_regions(&push.name, budget).await?;
+            }
             retagged = Box::pin(self.retag(&push, &mut budget)).await?;
         }
         let committed = match retagged {

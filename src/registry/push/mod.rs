@@ -1,6 +1,7 @@
 //! The replicated part of a push: sends blobs to other regions, collects their receipts, and
 //! commits the manifest. The `uploads` module receives the blobs from the client.
 
+mod blobless;
 mod delta;
 mod early_receipts;
 mod incoming;

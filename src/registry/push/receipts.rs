@@ -15,7 +15,7 @@ use futures_util::{Stream, StreamExt, stream};
 use tokio::time::Instant;
 
 use crate::model::oci::{Descriptor, Digest, RepositoryName};
-use crate::model::policy::ReplicaTarget;
+use crate::model::policy::{ReplicaTarget, Resolved};
 use crate::model::proto::peer::v1 as peer;
 use crate::model::proto::state::v1::Receipt;
 use crate::model::topology::{NodeId, RegionName};
@@ -29,7 +29,7 @@ use crate::util::budget::Budget;
 
 /// Short, so that one unresponsive peer does not delay the push. The next round asks it again.
 const RECEIPTS_TIMEOUT: Duration = Duration::from_millis(1500);
-const RETRY_INTERVAL: Duration = Duration::from_millis(200);
+pub(super) const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// The delay between rounds while transfers are running. A finished transfer ends it early.
 const TRANSFER_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// How long each round waits for this region's bucket. Other regions can take over from a store
@@ -171,14 +171,16 @@ impl PushReceipts {
     }
 }
 
-/// Returns the advice that ends the error of a push under `on-unmet=hold`. `set_by` is the prefix
-/// that has set the policy, where a value on `*` would have no effect.
-fn on_unmet_remedy(accepts_unmet: bool, set_by: Option<&str>) -> Option<String> {
-    (!accepts_unmet).then(|| {
+/// Returns the advice that ends the error of a push under `on-unmet=hold`. It names the longer of the
+/// prefixes that have set the two policies, because a shorter one has no effect or weakens others.
+pub(super) fn on_unmet_remedy(ack: &Resolved<u32>, accept: &Resolved<bool>) -> Option<String> {
+    let prefixes = [&ack.from, &accept.from].into_iter().flatten();
+    let prefix = prefixes.filter(|it| *it != "*").max_by_key(|it| it.len());
+    (!accept.value).then(|| {
         format!(
             "; to accept fewer replicas, an administrator can run `roadstead policy set '{}' \
              on-unmet=accept`",
-            set_by.unwrap_or("*")
+            prefix.map_or("*", String::as_str)
         )
     })
 }
@@ -328,7 +330,7 @@ impl Replicator {
                          reachable; push again when `roadstead status` shows that more regions are up"
                     }
                     0 => self.node.metadata.failover_obstacle().unwrap_or(
-                        "no other region is reachable and has working storage; push again when \
+                        "too few regions are reachable and have working storage; push again when \
                          `roadstead status` shows that more regions are up",
                     ),
                     _ => {
@@ -341,8 +343,8 @@ impl Replicator {
                 let would_be_accepted = in_flight.is_empty()
                     && missing.iter().all(has_replica)
                     && self.node.metadata.is_fresh();
-                let accept = self.node.view().policy(&repository.into())?.accept_unmet;
-                let remedy = on_unmet_remedy(accept.value, accept.from.as_deref())
+                let policy = self.node.view().policy(&repository.into())?;
+                let remedy = on_unmet_remedy(&policy.ack, &policy.accept_unmet)
                     .filter(|_| would_be_accepted);
                 let message = format!(
                     "{} of {} blobs are stored in fewer than {needed} regions: {reason}{}",
@@ -537,9 +539,21 @@ mod tests {
 
     #[test]
     fn the_remedy_names_the_prefix_that_holds_the_push() {
-        let remedy = |set_by| on_unmet_remedy(false, set_by).unwrap();
-        assert!(remedy(None).ends_with("policy set '*' on-unmet=accept`"));
-        assert!(remedy(Some("team")).ends_with("policy set 'team' on-unmet=accept`"));
-        assert_eq!(on_unmet_remedy(true, Some("team")), None);
+        fn resolved<T>(value: T, from: Option<&str>) -> Resolved<T> {
+            let from = from.map(str::to_owned);
+            Resolved { value, from }
+        }
+        for (ack_from, hold_from, prefix) in [
+            (None, None, "*"),
+            (None, Some("team"), "team"),
+            (Some("a"), Some("*"), "a"),
+            (Some("team"), Some("team/app"), "team/app"),
+        ] {
+            let remedy = on_unmet_remedy(&resolved(3, ack_from), &resolved(false, hold_from));
+            let command = format!("policy set '{prefix}' on-unmet=accept`");
+            assert!(remedy.unwrap().ends_with(&command), "{command}");
+        }
+        let accepted = resolved(true, Some("team"));
+        assert_eq!(on_unmet_remedy(&resolved(2, None), &accepted), None);
     }
 }
