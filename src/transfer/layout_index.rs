@@ -20,6 +20,7 @@ use serde_json::{Value, json};
 use crate::model::oci::{Descriptor, Digest, RepositoryName};
 use crate::transfer::error::TransferError;
 use crate::transfer::layouts::{INDEX_FILE, TAG_ANNOTATION};
+use crate::transfer::partial_files;
 use crate::util::atomic_file::{self, OnSyncFailure};
 use crate::util::durability::sync_dir;
 
@@ -29,6 +30,7 @@ const MAX_LOADED_INDEXES: usize = 16;
 /// The fewest changes that cause a write.
 const MIN_CHANGES_PER_WRITE: usize = 32;
 const LAYOUT_FILE: &str = "oci-layout";
+const BLOB_DIRS: [&str; 2] = ["blobs/sha256", "blobs/sha512"];
 
 /// Reports an image as done.
 pub(super) type Completion = Box<dyn FnOnce() + Send>;
@@ -112,7 +114,7 @@ fn file_version(path: &Path) -> io::Result<Option<FileVersion>> {
 
 /// Makes the names of a layout's blobs durable, including those that an interrupted export stored.
 pub(super) fn sync_blob_dirs(layout: &Path) -> io::Result<()> {
-    for dir in ["blobs/sha256", "blobs/sha512", "blobs"] {
+    for dir in BLOB_DIRS.into_iter().chain(["blobs"]) {
         match sync_dir(&layout.join(dir)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             synced => synced?,
@@ -244,6 +246,8 @@ pub(super) struct Indexes {
     root: PathBuf,
     /// The least recently used index comes first.
     loaded: VecDeque<Index>,
+    /// The repositories whose abandoned temporary files have been removed.
+    cleaned: BTreeSet<RepositoryName>,
 }
 
 impl Indexes {
@@ -251,6 +255,7 @@ impl Indexes {
         Indexes {
             root: root.to_owned(),
             loaded: VecDeque::new(),
+            cleaned: BTreeSet::new(),
         }
     }
 
@@ -268,7 +273,15 @@ impl Indexes {
             self.loaded[0].save(&self.root)?;
             self.loaded.pop_front();
         }
-        let index = loaded.unwrap_or_else(|| Index::new(self.root.join(repository.as_str())));
+        let index = loaded.unwrap_or_else(|| {
+            let layout = self.root.join(repository.as_str());
+            if self.cleaned.insert(repository.clone()) {
+                for dir in BLOB_DIRS {
+                    partial_files::remove_abandoned(&layout.join(dir));
+                }
+            }
+            Index::new(layout)
+        });
         let last = self.loaded.len();
         self.loaded.push_back(index);
         let index = &mut self.loaded[last];
@@ -347,6 +360,17 @@ mod tests {
         let text = fs::read(root.join(repository.as_str()).join(INDEX_FILE)).unwrap();
         let index: Value = serde_json::from_slice(&text).unwrap();
         index["manifests"].as_array().unwrap().clone()
+    }
+
+    #[test]
+    fn opening_a_layout_removes_the_files_of_an_interrupted_export() {
+        let dir = tempfile::tempdir().unwrap();
+        create(dir.path(), "app/blobs/sha256");
+        let abandoned = dir.path().join("app/blobs/sha256/.123");
+        fs::write(&abandoned, "partial").unwrap();
+        let app = "app".parse().unwrap();
+        assert!(Indexes::new(dir.path()).open(&app).is_ok());
+        assert!(!abandoned.exists());
     }
 
     /// Returns the bytes that this thread has read and written.

@@ -18,6 +18,7 @@ use crate::net::remote::FetchedManifest;
 use crate::transfer::error::TransferError;
 use crate::transfer::files::Bytestream;
 use crate::transfer::layout_index::{Completion, Indexes, sync_blob_dirs};
+use crate::transfer::partial_files;
 use crate::util::locks::Locked;
 use crate::util::tasks::blocking;
 
@@ -35,11 +36,10 @@ pub(super) fn blob_path(digest: &Digest) -> String {
 /// Writes a file atomically and syncs its content, but not its directory. Fails if the data does not
 /// have the `expected` digest.
 async fn write_atomically(path: &Path, mut bytes: Bytestream, expected: &Digest) -> io::Result<()> {
-    let dir = path.parent().unwrap_or(path);
-    fs::create_dir_all(dir).await?;
-    let temporary = dir.join(format!(".{}", rand::random::<u64>()));
+    let dir = path.parent().unwrap_or(path).to_owned();
+    let (temporary, file) = blocking(move || partial_files::create(&dir)).await?;
     let write = async {
-        let mut file = fs::File::create(&temporary).await?;
+        let mut file = fs::File::from_std(file);
         let mut hasher = Hasher::new(expected.algorithm());
         while let Some(chunk) = bytes.next().await {
             let chunk = chunk?;
@@ -58,7 +58,7 @@ async fn write_atomically(path: &Path, mut bytes: Bytestream, expected: &Digest)
     };
     let written = write.await;
     if written.is_err() {
-        // Ignore errors, because the file may not have been created.
+        // The next export removes the file if this fails.
         let _ = fs::remove_file(&temporary).await;
     }
     written

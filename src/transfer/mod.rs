@@ -32,6 +32,7 @@ mod layout_writer;
 mod layouts;
 mod ledger;
 mod lists;
+mod partial_files;
 mod range;
 pub(crate) mod reference;
 mod referrers;
