@@ -75,7 +75,7 @@ impl View {
         let has =
             |part: &Digest| image.blobs.contains_key(part) || image.manifests.contains_key(part);
         let mut absent = Absent::default();
-        if Fault::ReportsHollowImagesAsComplete.is_injected() {
+        if !image.has_gaps || Fault::ReportsHollowImagesAsComplete.is_injected() {
             return Ok(absent);
         }
         for digest in image.manifests.keys() {

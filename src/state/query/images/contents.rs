@@ -18,6 +18,8 @@ use crate::state::query::view::View;
 pub struct Image {
     pub manifests: BTreeMap<Digest, u64>,
     pub blobs: BTreeMap<Digest, u64>,
+    /// Set if a manifest names a part that was not found.
+    pub(super) has_gaps: bool,
 }
 
 impl Image {
@@ -64,6 +66,8 @@ impl View {
                 {
                     // Another manifest links it, or an index lists a blob among its manifests.
                     image.blobs.insert(digest, size);
+                } else {
+                    image.has_gaps = true;
                 }
                 continue;
             };
@@ -73,13 +77,15 @@ impl View {
             let absent = BTreeSet::from_iter(&held.absent);
             for blob in &record.blobs {
                 let linked_size = (!absent.contains(&blob.digest)).then_some(blob.size);
-                if let Ok(part) = blob.digest.parse::<Digest>() {
-                    pending.push((part, linked_size));
+                match blob.digest.parse::<Digest>() {
+                    Ok(part) => pending.push((part, linked_size)),
+                    Err(_) => image.has_gaps = true,
                 }
             }
             for child in &record.children {
-                if let Ok(part) = child.parse::<Digest>() {
-                    pending.push((part, None));
+                match child.parse::<Digest>() {
+                    Ok(part) => pending.push((part, None)),
+                    Err(_) => image.has_gaps = true,
                 }
             }
         }
