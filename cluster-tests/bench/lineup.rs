@@ -46,7 +46,7 @@ pub fn secure_endpoint(bed: &Testbed, cluster: &Cluster, i: usize) -> Endpoint {
 }
 
 /// zot takes long to build and needs the newest Go, so the comparisons also run without it.
-fn has_zot() -> bool {
+pub fn has_zot() -> bool {
     crate::harness::tools::go_bin().join("zot").exists()
 }
 

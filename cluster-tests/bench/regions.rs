@@ -10,11 +10,10 @@ use crate::connection::{Connection, blob_path};
 use crate::harness::client::{Client, Image, random_bytes};
 use crate::harness::cluster::Cluster;
 use crate::harness::faults::Links;
+use crate::lineup::has_zot;
 use crate::load::{Until, run_clients};
 use crate::report::Row;
-use crate::{
-    Testbed, mb_per_second, measure_interleaved, median, mirror, pause, registry, seconds,
-};
+use crate::{Testbed, interleave, mb_per_second, median, mirror, pause, registry, seconds};
 
 const REPOSITORY: &str = "bench/regions";
 const ROUND_TRIP: Duration = Duration::from_millis(80);
@@ -222,16 +221,21 @@ pub fn propagation(bed: &Testbed) {
     );
     make_lossy(&cluster);
     let mirror_of = |origin: &Baseline| Mode::MirrorOf(behind_lossy_link(bed, &links, origin));
-    let zot = Baseline::zot(Mode::Plain);
-    let zot_mirror = Baseline::zot(mirror_of(&zot));
     let distribution = Baseline::distribution(DISTRIBUTION_3, Mode::Plain);
     let distribution_mirror = Baseline::distribution(DISTRIBUTION_3, mirror_of(&distribution));
-    let systems = [
-        (registry(&cluster, 0), registry(&cluster, 1)),
-        (zot.address, zot_mirror.address),
-        (distribution.address, distribution_mirror.address),
-    ];
-    let [measured, zot_seconds, distribution_seconds] = measure_interleaved(3, |round, system| {
+    let mut others = vec![(DISTRIBUTION_3, distribution, distribution_mirror)];
+    if has_zot() {
+        let zot = Baseline::zot(Mode::Plain);
+        let zot_mirror = Baseline::zot(mirror_of(&zot));
+        others.insert(0, (ZOT, zot, zot_mirror));
+    }
+    let mut systems = vec![(registry(&cluster, 0), registry(&cluster, 1))];
+    systems.extend(
+        others
+            .iter()
+            .map(|(_, origin, mirror)| (origin.address, mirror.address)),
+    );
+    let times = interleave(3, systems.len(), |round, system| {
         let layer = |n: usize| random_bytes((round * LAYERS + n) as u64, LAYER_SIZE);
         let repository = format!("bench/app{round}");
         let image = Image::new(&repository, (0..LAYERS).map(layer).collect());
@@ -250,8 +254,12 @@ pub fn propagation(bed: &Testbed) {
         verified.expect("the second region serves the pushed image");
         push + pull
     });
-    let row = Row::new("Push 100 MB and pull it in a second region", measured, "s")
-        .baseline(ZOT, zot_seconds)
-        .baseline(DISTRIBUTION_3, distribution_seconds);
+    let mut row = Row::new("Push 100 MB and pull it in a second region", times[0], "s");
+    for ((name, ..), time) in others.iter().zip(&times[1..]) {
+        row = row.baseline(name, *time);
+    }
+    if !has_zot() {
+        row = row.note("zot is not installed");
+    }
     bed.report(row.charted());
 }
