@@ -534,7 +534,7 @@ mod tests {
         let text = render_effective(&one);
         let table = "KEY     VALUE  SOURCE\nack     2      default\nsparse  allow  team\n";
         assert!(text.starts_with(table));
-        assert!(text.contains("4000 ms"), "{text}");
+        assert!(text.contains("leader for 4 s"), "{text}");
     }
 
     #[test]
