@@ -10,10 +10,17 @@ import { chromium } from 'playwright-core';
 const AXE = await readFile(createRequire(import.meta.url).resolve('axe-core/axe.min.js'), 'utf8');
 /// With ROADSTEAD_PAGES=1 pages are tried as they stand in the source, without building the program anew.
 const PAGES = process.env.ROADSTEAD_PAGES && new URL('../../src/api/console/app/', import.meta.url);
+const TYPES = { js: 'text/javascript', css: 'text/css', svg: 'image/svg+xml' };
 /** The directory for screenshots, if they are requested. */
 export const PICTURES = process.env.ROADSTEAD_PICTURES;
 
-export const open = () => chromium.launch({ executablePath: process.env.CHROMIUM ?? '/usr/bin/chromium', args: ['--no-sandbox'] });
+/** A name for 127.0.0.1 that the browser does not trust as it trusts localhost, so its pages have no secure context. */
+export const HOST = 'console.test';
+
+export const open = () => chromium.launch({
+  executablePath: process.env.CHROMIUM ?? '/usr/bin/chromium',
+  args: ['--no-sandbox', '--no-proxy-server', `--host-resolver-rules=MAP ${HOST} 127.0.0.1`],
+});
 
 /// A page with a login of its own. `complaints`: what it did wrong.
 export async function visitor(browser, url, options = {}) {
@@ -29,7 +36,7 @@ export async function visitor(browser, url, options = {}) {
   page.on('request', request => {
     if (!request.url().startsWith(url)) complaints.push(`it asked ${request.url()}`);
   });
-  page.setDefaultTimeout(60_000);
+  page.setDefaultTimeout(Number(process.env.ROADSTEAD_PAGE_TIMEOUT_MS ?? 60_000));
   if (PAGES) {
     const isPage = ({ pathname }) => pathname.startsWith('/console/') && !pathname.startsWith('/console/sign-in/');
     await page.route(isPage, async route => {
@@ -37,10 +44,7 @@ export async function visitor(browser, url, options = {}) {
       const file = new URL(pathname.slice('/console/'.length), PAGES);
       // Generated modules, such as policy-keys.js, exist only on the server.
       if (!existsSync(file)) return route.continue();
-      // The binary may not have a new script yet, so take the headers from one that it has.
-      const served = pathname.endsWith('.js') ? { url: `${url}/console/main.js` } : {};
-      const { 'content-encoding': _, 'content-length': __, ...headers } = (await route.fetch(served)).headers();
-      await route.fulfill({ headers, body: await readFile(file) });
+      await route.fulfill({ contentType: TYPES[pathname.split('.').at(-1)], body: await readFile(file) });
     });
   }
   await page.goto(url);
@@ -56,6 +60,12 @@ export async function login(page, name, password) {
 
 /** Waits until no dialog is in the page. A closed dialog loses its role a frame before its text is removed. */
 export const dialogClosed = page => page.locator('dialog').waitFor({ state: 'detached' });
+
+/** Waits until the page has rendered two polls of the status. */
+export async function twoPolls(page) {
+  for (let poll = 0; poll < 2; poll++) await (await page.waitForResponse('**/api/v1/status')).finished();
+  await page.evaluate(() => new Promise(rendered => requestAnimationFrame(rendered)));
+}
 
 /// No violation of the rules of axe, for all that it knows.
 export async function accessible(page) {

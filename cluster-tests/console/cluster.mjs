@@ -40,6 +40,11 @@ export async function until(what, good, patience = 60_000) {
 export class Cluster {
   nodes = {};
 
+  /** `env` holds further environment variables for every node. */
+  constructor(env = {}) {
+    this.env = env;
+  }
+
   /// The first region.
   async begin() {
     this.dir = await mkdtemp(join(tmpdir(), 'roadstead-console-'));
@@ -77,7 +82,7 @@ export class Cluster {
   }
 
   run(region, args) {
-    const node = spawn(PROGRAM, args.map(String), { stdio: 'ignore', env: { ...process.env, ROADSTEAD_SECRETS__ALLOW_UNENCRYPTED: 'true' } });
+    const node = spawn(PROGRAM, args.map(String), { stdio: 'ignore', env: { ...process.env, ROADSTEAD_SECRETS__ALLOW_UNENCRYPTED: 'true', ...this.env } });
     node.ended = new Promise(ended => node.once('exit', ended));
     this.nodes[region] = node;
   }
@@ -162,6 +167,6 @@ export class Cluster {
     for (const [name, tag] of [['shop/payments', 'v2.0.1'], ['shop/payments', 'v2.0.2'], ['tools/ci', 'latest'], ['data/reports', '2026-12']]) {
       await this.image(name, { tag });
     }
-    await this.healthy(REGIONS.length);
+    await this.healthy(Object.keys(this.nodes).length);
   }
 }

@@ -6,7 +6,7 @@ import { after, afterEach, before, beforeEach, test } from 'node:test';
 import { promisify } from 'node:util';
 import { adminTests } from './admin.mjs';
 import { arbiterTests } from './arbiter.mjs';
-import { PICTURES, accessible, dialogClosed, login, open, openMenu, savePicture, visitor } from './browser.mjs';
+import { PICTURES, accessible, dialogClosed, login, open, openMenu, savePicture, twoPolls, visitor } from './browser.mjs';
 import { Cluster, PROGRAM, REGIONS, until } from './cluster.mjs';
 import { formTests } from './forms.mjs';
 import { imageTests } from './images.mjs';
@@ -52,12 +52,13 @@ async function act(label, fields = {}, within = page) {
     await (await field.evaluate(it => it.tagName) === 'SELECT' ? field.selectOption(value) : field.fill(value));
   }
   await remember();
-  await accessible(page);
+  await Promise.all([accessible(page), twoPolls(page)]);
+  if (await button('Preview', dialog).isVisible()) await button('Preview', dialog).click();
   await dialog.locator('button.main').click();
   await until('an answer', async () => {
     const problem = dialog.getByRole('alert');
     if (await problem.isVisible()) throw new Error(await problem.textContent());
-    return await page.locator('dialog').count() === 0 || await dialog.getByRole('status').isVisible();
+    return await page.locator('dialog').count() === 0 || await dialog.locator('.outcome[role=status]').isVisible();
   });
   return dialog;
 }

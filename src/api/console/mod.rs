@@ -37,6 +37,7 @@ const FILES: &[(&str, &[u8])] = &files! {
     "attachments.js" "findings.js" "holds.js" "impact.js" "in-use.js" "networks.js" "policy-value.js" "replication.js" "search.js"
     "blocks.js" "menu.js" "outlook.js" "pulls.js"
     "health.js" "levels.js" "map-layout.js" "region-links.js" "region-state.js" "symbols.js"
+    "address.js" "dialog.js"
     "vendor/preact-htm.js"
 };
 

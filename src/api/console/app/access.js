@@ -2,10 +2,11 @@
 
 import { html, useState } from './vendor/preact-htm.js';
 import { call, named, registryUrl, useLive } from './api.js';
+import { Action } from './dialog.js';
 import { LimitNetworks, NetworksField, fromField, fromOption, warnings } from './networks.js';
 import { ChangePassword } from './password.js';
 import { AddGrant, Grants, LockoutWarning, MemberActions, covers, expiryOption, findOwnAccess } from './permissions.js';
-import { Action, Answer, Command, Table, Time } from './ui.js';
+import { Answer, Command, Table, Time } from './ui.js';
 import { commandOf, counted, duration, option, sh } from './words.js';
 
 const RIGHTS = { push: ['create', 'overwrite', 'push'], pull: ['pull'], delete: ['delete'], admin: [] };

@@ -29,38 +29,44 @@ export const basicAuth = (name, password) =>
 /** The headers with which a PUT adds an object, and fails if its name is in use. */
 export const ONLY_NEW = { 'if-none-match': '*' };
 
-export async function call(method, path, body, headers = {}, timeoutMs) {
+const TIMEOUT_MS = 120_000;
+/** The effects and warnings of the changes that the open dialog has made. */
+let effects;
+
+/** Starts collecting the effects and warnings of changes. The returned function stops, and returns them. */
+export function collectEffects() {
+  const collected = effects = new Set();
+  return () => (effects = undefined, [...collected]);
+}
+
+export async function call(method, path, body, headers = {}, timeoutMs = TIMEOUT_MS) {
   const json = body === undefined ? {} : { 'content-type': 'application/json' };
-  let answer, told;
-  try {
-    answer = await fetch('/api/v1' + path, {
-      method,
-      signal: timeoutMs && AbortSignal.timeout(timeoutMs),
-      // A request that proves a password must not carry the session. Only a login needs cookies, to store the new session.
-      credentials: headers.authorization && path !== '/session' ? 'omit' : 'same-origin',
-      // Tells the server that a page of its own asks: only then the session counts.
-      headers: { 'roadstead-console': '1', ...json, ...headers },
-      body: body === undefined ? undefined : JSON.stringify(body),
-    });
-    told = await answer.json();
-  } catch {
-    // A node may have received the change, even if a load balancer has responded with an error.
-    if (method !== 'GET' && path !== '/session' && (!answer || answer.ok || answer.status >= 500)) {
-      throw new Problem(answer?.status ?? 0, 'The outcome is unknown, because the region\'s response did not arrive.',
-        'Check whether the change was made before you repeat it, if necessary in the console of another region.');
-    }
-    if (!answer?.ok) {
-      throw new Problem(answer?.status ?? 0, 'This region is not responding.',
-        'Check your network connection, or open the console in another region.');
-    }
-    throw new Problem(answer.status, 'The response was incomplete.', 'Try again.');
-  }
-  if (answer.ok) {
-    if (method !== 'GET') dispatchEvent(new CustomEvent('changed', { detail: [...told?.effects ?? [], ...told?.warnings ?? []] }));
+  const isChange = method !== 'GET' && path !== '/session' && !body?.dry_run && !/[?&]dry_run=true/.test(path);
+  const answer = await fetch('/api/v1' + path, {
+    method,
+    signal: AbortSignal.timeout(timeoutMs),
+    // A request that proves a password must not carry the session. Only a login needs cookies, to store the new session.
+    credentials: headers.authorization && path !== '/session' ? 'omit' : 'same-origin',
+    // Tells the server that a page of its own asks: only then the session counts.
+    headers: { 'roadstead-console': '1', ...json, ...headers },
+    body: body === undefined ? undefined : JSON.stringify(body),
+  }).catch(() => undefined);
+  const told = await answer?.json().catch(() => undefined);
+  if (answer?.ok && told !== undefined) {
+    if (isChange) for (const effect of [told?.effects ?? [], told?.warnings ?? []].flat()) effects?.add(effect);
     return told;
   }
-  if (answer.status === 401 && !headers.authorization) dispatchEvent(new Event('logged-out'));
-  throw new Problem(answer.status, told.error?.message ?? `Request failed with HTTP status ${answer.status}.`, told.error?.next, told.error?.code);
+  const status = answer?.status ?? 0, { code, message, next } = told?.error ?? {};
+  if (status === 401 && !headers.authorization) dispatchEvent(new Event('logged-out'));
+  if ([code, message, next].every(field => typeof field === 'string')) throw new Problem(status, message, next, code);
+  // The error is not a node's. One may have received the request, even if a proxy has responded with an error.
+  if (status >= 400 && status < 500) throw new Problem(status, `The request was refused with HTTP status ${status}.`, 'Check any proxy in front of the registry.');
+  if (isChange) {
+    throw new Problem(status, 'The outcome is unknown, because the region\'s response did not arrive.',
+      'Check whether the change was made before you repeat it, if necessary in the console of another region.');
+  }
+  if (answer?.ok) throw new Problem(status, 'The response was incomplete.', 'Try again.');
+  throw new Problem(status, 'This region is not responding.', 'Check your network connection, or open the console in another region.');
 }
 
 /// What a GET answers, asked again every so many milliseconds, or when `again` is called. While it cannot be

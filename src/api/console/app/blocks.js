@@ -2,11 +2,13 @@
 
 import { html, useState } from './vendor/preact-htm.js';
 import { call, useLive } from './api.js';
-import { Action, Answer, Table, Time, withCode } from './ui.js';
+import { Action } from './dialog.js';
+import { Answer, Table, Time, withCode } from './ui.js';
 import { list, sh } from './words.js';
 
 /**
- * @import { Column, Fields } from './ui.js'
+ * @import { Fields } from './dialog.js'
+ * @import { Column } from './ui.js'
  * @import { Block, BlockChange, BlockPreview } from './schemas.js'
  */
 

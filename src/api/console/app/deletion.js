@@ -2,9 +2,10 @@
 
 import { html, useEffect, useRef, useState } from './vendor/preact-htm.js';
 import { call } from './api.js';
+import { Action } from './dialog.js';
 import { clusterNames } from './in-use.js';
 import { Pager } from './pager.js';
-import { Action, Answer, Command, Failure, Loading, Table, Time } from './ui.js';
+import { Answer, Command, Failure, Loading, Table, Time } from './ui.js';
 import { counted, duration, list, option, sh, short, shortened } from './words.js';
 
 /**
@@ -65,11 +66,11 @@ const undeleteCommand = ({ name, since }) => sh`roadstead undelete ${name} ${opt
  * @param {{label: string, request: {name: string, since?: number}, others?: string[], done: (warnings: string[]) => void}} props
  */
 export function Restore({ label, request, others = [], done }) {
-  /** @param {import('./ui.js').Fields} fields */
+  /** @param {import('./dialog.js').Fields} fields */
   const requests = fields => [request, ...others.filter(name => fields[name]).map(name => ({ name }))];
-  /** @param {import('./ui.js').Fields} fields */
+  /** @param {import('./dialog.js').Fields} fields */
   const command = fields => requests(fields).map(undeleteCommand).join(' && ');
-  /** @param {import('./ui.js').Fields} fields */
+  /** @param {import('./dialog.js').Fields} fields */
   const run = async fields => {
     /** @type {{expiring: string[], missing: string[]}[]} */
     const results = [];

@@ -2,7 +2,8 @@
 
 import { html, useState } from './vendor/preact-htm.js';
 import { call, useLive } from './api.js';
-import { Action, Answer, Command, Failure, Table, Time } from './ui.js';
+import { Action } from './dialog.js';
+import { Answer, Command, Failure, Table, Time } from './ui.js';
 import { counted, duration, option, sh } from './words.js';
 
 const SCENARIOS = {

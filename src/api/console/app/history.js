@@ -3,7 +3,8 @@
 import { html, useState } from './vendor/preact-htm.js';
 import { call, named, useLive } from './api.js';
 import { readConfig } from './config.js';
-import { Action, Answer, Command, Table, Time } from './ui.js';
+import { Action } from './dialog.js';
+import { Answer, Command, Table, Time } from './ui.js';
 import { bytes, sh, short } from './words.js';
 
 const WAYS = { push: 'pushed', delete: 'deleted', restore: 'restored', rollback: 'rolled back', expire: 'expired' };

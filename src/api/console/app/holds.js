@@ -2,11 +2,12 @@
 
 import { html } from './vendor/preact-htm.js';
 import { call, named, useLive } from './api.js';
+import { Action } from './dialog.js';
 import { covers } from './permissions.js';
-import { Action, Failure } from './ui.js';
+import { Failure } from './ui.js';
 import { sh, short } from './words.js';
 
-/** @import { Fields } from './ui.js' */
+/** @import { Fields } from './dialog.js' */
 
 const DAY_MS = 86_400_000;
 

@@ -7,6 +7,7 @@ import { ImageFacts } from './badges.js';
 import { BlockImage } from './blocks.js';
 import { platform, readConfig } from './config.js';
 import { Delete, useDeletion } from './deletion.js';
+import { Action } from './dialog.js';
 import { Findings } from './findings.js';
 import { HelmCommands, isChart } from './helm.js';
 import { History } from './history.js';
@@ -16,7 +17,7 @@ import { Menu } from './menu.js';
 import { Promote, mayPromote } from './promote.js';
 import { Pulls } from './pulls.js';
 import { Visibility } from './tags.js';
-import { Action, Answer, Bar, Command, State, Table, Time } from './ui.js';
+import { Answer, Bar, Command, State, Table, Time } from './ui.js';
 import { bytes, counted, list, sh, short, shortened } from './words.js';
 
 const PULLS = {

@@ -1,10 +1,12 @@
 // The frame of all pages: who is logged in, where they are, how the cluster is, and what happened since.
 
 import { html, render, useEffect, useRef, useState } from './vendor/preact-htm.js';
+import { readAddress } from './address.js';
 import { basicAuth, call, loadSession, useLive } from './api.js';
 import { availability, isStale } from './attention.js';
+import { Confirmation } from './dialog.js';
 import { LevelTag } from './symbols.js';
-import { Failure, Loading, withCode } from './ui.js';
+import { Failure, Loading } from './ui.js';
 import { counted } from './words.js';
 
 const PAGES = {
@@ -42,8 +44,8 @@ function decode(text) {
 
 function useRoute() {
   const read = () => {
-    const [, name = 'regions', ...rest] = location.hash.replace(/^#/, '').split('/');
-    return { name: PAGES[name] ? name : 'regions', rest: decode(rest.join('/')) };
+    const [, name = 'regions', ...rest] = readAddress().path.split('/');
+    return { name: Object.hasOwn(PAGES, name) ? name : 'regions', rest: decode(rest.join('/')) };
   };
   const [route, setRoute] = useState(read);
   useEffect(() => {
@@ -107,6 +109,14 @@ function SignIn() {
     ${data?.providers.length > 0 && html`<p class="quiet">or</p>`}`;
 }
 
+/** Beyond localhost, the session's cookie requires TLS unless the operator has allowed plain HTTP. */
+const NO_SESSION = {
+  message: 'The password is correct, but the browser did not keep the session.',
+  next: isSecureContext ? 'Allow cookies for this site, and try again.'
+    : 'Open the console over HTTPS. To use plain HTTP on a trusted network, set `registry.allow_plain_http`, and list this address in '
+      + '`registry.external_urls` if that is set.',
+};
+
 function Login({ enter, notice }) {
   const [state, setState] = useState({});
   const submit = async event => {
@@ -114,7 +124,10 @@ function Login({ enter, notice }) {
     setState({ isBusy: true });
     const { name, password } = Object.fromEntries(new FormData(event.target));
     try {
-      enter(await call('POST', '/session', undefined, basicAuth(name, password)));
+      await call('POST', '/session', undefined, basicAuth(name, password));
+      const account = await loadSession();
+      if (account) enter(account);
+      else setState({ problem: NO_SESSION });
     } catch (problem) {
       setState({ problem });
     }
@@ -157,19 +170,6 @@ function Page({ route, context }) {
       : !problem && html`<${Loading} of="page" />`}</main>`;
 }
 
-/** Shows the warnings and effects of the last change. A dialog cannot, because the change may remove the row that owns it. */
-function Warnings() {
-  const [warnings, setWarnings] = useState([]);
-  useEffect(() => {
-    const show = ({ detail }) => setWarnings(detail);
-    addEventListener('changed', show);
-    return () => removeEventListener('changed', show);
-  }, []);
-  return html`<div class="warnings" aria-live="polite">${warnings.length > 0 && html`<section class="health ill" aria-label="Warnings" tabindex="0">
-    <div class="title"><strong>The change was applied. Review its effects:</strong><button onClick=${() => setWarnings([])}>Dismiss</button></div>
-    <ul>${warnings.map(warning => html`<li>${withCode(warning)}</li>`)}</ul></section>`}</div>`;
-}
-
 /** Warns that the status cannot be loaded, or that requests fail. The overview reports the latter itself. */
 function Outage({ live: { data: status, at, problem }, isOverview }) {
   if (problem) {
@@ -184,16 +184,14 @@ function Outage({ live: { data: status, at, problem }, isOverview }) {
 function Console({ me, reloadMe }) {
   const route = useRoute();
   const live = useLive('/status', 2000, STATUS_TIMEOUT_MS);
-  // The last status is kept, so that a failed poll does not close an open dialog.
   const status = live.data && live.problem ? { ...live.data, isOutdated: true } : live.data;
   const events = useEvents(live.data);
   const isAdmin = me.administers.includes('*');
   const current = route.name === 'image' ? 'images' : route.name;
   const group = Object.values(GROUPS).find(names => names.includes(current));
-  const logout = async () => {
-    await call('DELETE', '/session').catch(() => {});
-    reloadMe();
-  };
+  const [logoutProblem, setLogoutProblem] = useState();
+  const logout = () => call('DELETE', '/session').then(() => dispatchEvent(new Event('logged-out')),
+    ({ message }) => setLogoutProblem({ message: 'Failed to log out. You may still be logged in.', next: `${message} Try again.` }));
   const toMain = event => {
     event.preventDefault();
     document.getElementById('main').focus();
@@ -209,8 +207,8 @@ function Console({ me, reloadMe }) {
     </header>
     <nav class="tabs" aria-label="Section">${group.filter(name => mayOpen(PAGES[name], me)).map(name => html`
       <a href="#/${name}" aria-current=${name === current ? 'page' : undefined}>${PAGES[name][0]}</a>`)}</nav>
-    <${Warnings} />
-    <div class="outage"><${Outage} live=${live} isOverview=${route.name === 'regions' && !route.rest} /></div>
+    <${Confirmation} />
+    <div class="outage"><${Failure} problem=${logoutProblem} /><${Outage} live=${live} isOverview=${route.name === 'regions' && !route.rest} /></div>
     <div class="hidden" role="status">${events[0]?.what}</div>
     <${Page} route=${route} context=${{ status, again: live.again, events, me, reloadMe, isAdmin }} />`;
 }
@@ -229,9 +227,9 @@ function App() {
     addEventListener('logged-out', leave);
     return () => removeEventListener('logged-out', leave);
   }, []);
-  if (problem) return html`<main><${Failure} problem=${problem} /><button onClick=${look}>Try again</button></main>`;
+  if (problem && !me) return html`<main><${Failure} problem=${problem} /><button onClick=${look}>Try again</button></main>`;
   if (me === undefined) return html`<main><${Loading} of="console" /></main>`;
   return me ? html`<${Console} me=${me} reloadMe=${look} />` : html`<${Login} notice=${notice} enter=${account => (setNotice(), setMe(account))} />`;
 }
 
-render(html`<${App} />`, document.body);
+render(html`<${App} /><div id="dialogs" />`, document.body);

@@ -2,7 +2,7 @@
 
 import { html } from './vendor/preact-htm.js';
 import { call, named } from './api.js';
-import { Action } from './ui.js';
+import { Action } from './dialog.js';
 import { commandOf, option, sh } from './words.js';
 
 /** @param {string} [text] */

@@ -1,29 +1,29 @@
 // Shows a paginated list one page at a time.
 
-import { html, useState } from './vendor/preact-htm.js';
+import { html } from './vendor/preact-htm.js';
+import { readAddress, setParams } from './address.js';
 import { useLive } from './api.js';
 
 /** @typedef {{previous?: () => void, next?: () => void}} Steps */
 
 /**
- * Loads the current page of `path`, which must have a query string. Another path starts at its first page.
+ * Loads the current page of `path`, which must have a query string.
  * @template {{last: string | null}} T
  * @param {string} path
  * @param {number} [intervalMs] reloads the page at this interval
+ * @param {string} [name] the parameter of the address that lists the cursors of the pages up to the current one
  * @returns {import('./api.js').Live<T> & Steps}
  */
-export function usePage(path, intervalMs) {
-  const [visited, setVisited] = useState({ path, cursors: /** @type {string[]} */ ([]) });
-  if (visited.path !== path) setVisited({ path, cursors: [] });
-  const cursors = visited.path === path ? visited.cursors : [];
+export function usePage(path, intervalMs, name = 'page') {
+  const cursors = readAddress().params.getAll(name);
   const cursor = cursors.at(-1);
   /** @type {import('./api.js').Live<T>} */
   const live = useLive(cursor ? `${path}&last=${encodeURIComponent(cursor)}` : path, intervalMs);
   const last = live.data?.last;
   return {
     ...live,
-    previous: cursor ? () => setVisited({ path, cursors: cursors.slice(0, -1) }) : undefined,
-    next: last ? () => setVisited({ path, cursors: [...cursors, last] }) : undefined,
+    previous: cursor ? () => setParams({ [name]: cursors.slice(0, -1) }, true) : undefined,
+    next: last ? () => setParams({ [name]: [...cursors, last] }, true) : undefined,
   };
 }
 

@@ -2,12 +2,12 @@
 
 import { html } from './vendor/preact-htm.js';
 import { basicAuth, call } from './api.js';
-import { Action } from './ui.js';
+import { Action } from './dialog.js';
 import { sh } from './words.js';
 
 /** @param {{ name: string }} props */
 export function ChangePassword({ name }) {
-  /** @param {import('./ui.js').Fields} fields */
+  /** @param {import('./dialog.js').Fields} fields */
   const run = async ({ current, password, repeated }) => {
     if (password !== repeated) throw new Error('The new passwords do not match.');
     // Authenticating with the current password instead of the session makes the server verify it.

@@ -2,11 +2,12 @@
 
 import { html } from './vendor/preact-htm.js';
 import { call } from './api.js';
-import { Action, Time } from './ui.js';
+import { Action } from './dialog.js';
+import { Time } from './ui.js';
 import { commandOf, list, option, sh } from './words.js';
 
 /**
- * @import { Fields } from './ui.js'
+ * @import { Fields } from './dialog.js'
  * @import { Grant } from './schemas.js'
  * @typedef {{ kind: string, name: string, owner?: string | null }} Grantee An account, or a group with the kind `group`.
  * @typedef {{ grantee: Grantee, pattern: string }} AdminGrant

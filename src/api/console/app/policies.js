@@ -3,10 +3,11 @@
 import { html, useState } from './vendor/preact-htm.js';
 import { named, useLive } from './api.js';
 import { Blocks } from './blocks.js';
+import { Action } from './dialog.js';
 import KEYS from './policy-keys.js';
 import { hasControl, readValue, valueFields, valueLabel } from './policy-value.js';
 import { ACCESS_KEYS, RETENTION_KEYS, Retention, SIGNATURE_KEYS, ownPrefixes, policyCommand, savePolicy, usePreview } from './retention.js';
-import { Action, Answer, Command, Table } from './ui.js';
+import { Answer, Command, Table } from './ui.js';
 
 // Retention rules have their own editor, which previews their deletions.
 const plainKeys = values => Object.keys(values).filter(key => !RETENTION_KEYS.includes(key));

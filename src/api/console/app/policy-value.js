@@ -3,7 +3,7 @@
 import { html } from './vendor/preact-htm.js';
 
 /**
- * @import { Fields } from './ui.js'
+ * @import { Fields } from './dialog.js'
  * @typedef {{ option: string, label: string, units?: string[], placeholder?: string }} Custom A value to type in, which is a number if it has units.
  * @typedef {{ choices: Record<string, string>, custom?: Custom }} Control
  */

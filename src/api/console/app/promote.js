@@ -2,7 +2,7 @@
 
 import { html } from './vendor/preact-htm.js';
 import { call } from './api.js';
-import { Action } from './ui.js';
+import { Action } from './dialog.js';
 import { counted, sh, short } from './words.js';
 
 /** @import { CopiedImage, WhoAmI } from './schemas.js' */
@@ -17,7 +17,7 @@ const MAX_COPY_ATTEMPTS = 20;
  */
 export const mayPromote = me => !me.kind || me.permissions.some(grant => grant.rights.some(right => PUSH_RIGHTS.includes(right)));
 
-/** @param {import('./ui.js').Fields} fields */
+/** @param {import('./dialog.js').Fields} fields */
 const destination = ({ repository = '', tag = '' }) => [repository.trim() || 'REPOSITORY', tag.trim()].filter(Boolean).join(':');
 
 /**
@@ -52,9 +52,9 @@ function result({ repository, tag, digest, previous, attachments, changed }) {
  */
 export function Promote({ repository, digest, tag, done }) {
   const source = `${repository}@${digest}`;
-  /** @param {import('./ui.js').Fields} fields */
+  /** @param {import('./dialog.js').Fields} fields */
   const command = fields => sh`roadstead image copy ${source} ${destination(fields)}`;
-  /** @param {import('./ui.js').Fields} fields @param {() => boolean} isOpen */
+  /** @param {import('./dialog.js').Fields} fields @param {() => boolean} isOpen */
   const run = async (fields, isOpen) => result(await copy({ source, destination: destination(fields) }, isOpen));
   return html`<${Action} label="Promote …" title="Promote ${repository}${tag ? `:${tag}` : `@${short(digest)}`}"
     command=${command} run=${run} done=${done}>

@@ -2,13 +2,14 @@
 
 import { html, useEffect, useRef, useState } from './vendor/preact-htm.js';
 import { call, useLive } from './api.js';
+import { Action } from './dialog.js';
 import { Health } from './health.js';
 import { RegionMap } from './map.js';
 import { Outlook } from './outlook.js';
 import { relaysBetween } from './region-links.js';
 import { describeRegion, hasCurrentCounts, isObserved, lackingBlobs, mayBeStale, storedPercent } from './region-state.js';
 import { Icon } from './symbols.js';
-import { Action, Bar, Command, Failure, Loading, Table, Time, withCode } from './ui.js';
+import { Bar, Command, Failure, Loading, Table, Time, withCode } from './ui.js';
 import { bytes, counted, duration, list, number, option, sh } from './words.js';
 
 /// Bytes a second between each two regions, by what was counted between two answers.

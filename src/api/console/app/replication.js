@@ -2,11 +2,13 @@
 
 import { html, useState } from './vendor/preact-htm.js';
 import { ONLY_NEW, call, useLive } from './api.js';
-import { Action, Answer, Command, Table, Time, withCode } from './ui.js';
+import { Action } from './dialog.js';
+import { Answer, Command, Table, Time, withCode } from './ui.js';
 import { bytes, counted, duration, number, sh } from './words.js';
 
 /**
- * @import { Column, Fields } from './ui.js'
+ * @import { Fields } from './dialog.js'
+ * @import { Column } from './ui.js'
  * @import { ReplicationRule, ReplicationRules } from './schemas.js'
  * @typedef {Pick<ReplicationRule, 'remote' | 'prefix' | 'only' | 'except' | 'platforms' | 'every_seconds' | 'cron' | 'user' | 'overwrite'
  *   | 'only_new'>} Settings The settings that the form offers.

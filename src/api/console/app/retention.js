@@ -2,13 +2,15 @@
 
 import { html, useState } from './vendor/preact-htm.js';
 import { call, named, useLive } from './api.js';
+import { Action } from './dialog.js';
 import { readValue, valueFields } from './policy-value.js';
-import { Action, Answer, Failure, Table, Time, withCode } from './ui.js';
+import { Answer, Failure, Table, Time, withCode } from './ui.js';
 import { counted, number, sh } from './words.js';
 
 /**
  * @import { Problem } from './api.js'
- * @import { Column, Fields } from './ui.js'
+ * @import { Fields } from './dialog.js'
+ * @import { Column } from './ui.js'
  * @import { NameLookup, PlannedDeletion, PolicyAt, PolicyChange } from './schemas.js'
  * @typedef {{ key: string, title: string, label: string, help: string }} Rule
  * @typedef {{ prefix: string, key: string, value: string }} Proposal A policy change. An empty value unsets the key.

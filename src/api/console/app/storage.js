@@ -2,7 +2,8 @@
 
 import { html, useState } from './vendor/preact-htm.js';
 import { call, useLive } from './api.js';
-import { Action, Answer, Bar, Command, Failure, Table, Time } from './ui.js';
+import { Action } from './dialog.js';
+import { Answer, Bar, Command, Failure, Table, Time } from './ui.js';
 import { bytes, counted, duration, number, option, sh } from './words.js';
 
 const WHY = { grace: 'in grace period', linked: 'awaiting a manifest', receipt: 'reserved for a push', 'in-use': 'in use' };

@@ -1,6 +1,6 @@
 // What all pages are made of.
 
-import { html, useEffect, useRef, useState } from './vendor/preact-htm.js';
+import { html, useState } from './vendor/preact-htm.js';
 import { ago } from './words.js';
 
 export const Time = ({ at }) => at
@@ -14,6 +14,8 @@ export const Failure = ({ problem }) => problem && html`
   <div class="problem" role="alert"><strong>${withCode(problem.message)}</strong>${' '}
     ${problem.next && html`<div class="next">${withCode(problem.next)}</div>`}</div>`;
 
+export const Warnings = ({ of }) => of.map(warning => html`<p class="warning response">${withCode(warning)}</p>`);
+
 export const Loading = ({ of }) => html`<p class="quiet" role="status">Loading ${of} …</p>`;
 
 /// An answer that is on its way, has failed, or is shown.
@@ -21,23 +23,23 @@ export const Answer = ({ of, what, children }) => html`
   <${Failure} problem=${of.problem} />
   ${of.data ? children(of.data) : !of.problem && html`<${Loading} of=${what} />`}`;
 
-function Copy({ text, what = 'command' }) {
-  const [done, setDone] = useState(false);
-  const copy = async () => {
-    // Browsers have a clipboard only for pages that came over TLS, or from this machine.
-    if (navigator.clipboard) await navigator.clipboard.writeText(text);
-    else {
-      const field = Object.assign(document.createElement('textarea'), { value: text });
-      document.body.append(field);
-      field.select();
-      document.execCommand('copy');
-      field.remove();
-    }
-    setDone(true);
-    setTimeout(() => setDone(false), 2000);
+/** Copies `text`, which is shown by the element before the button. */
+function Copy({ text }) {
+  const [outcome, setOutcome] = useState();
+  const copy = ({ currentTarget: button }) => {
+    // The Clipboard API exists only over TLS and on localhost. Copying a selection works everywhere, and leaves the text selected if it fails.
+    const shown = button.previousElementSibling, put = event => (event.clipboardData.setData('text/plain', text), event.preventDefault());
+    getSelection().selectAllChildren(shown);
+    addEventListener('copy', put);
+    const isCopied = document.execCommand('copy');
+    removeEventListener('copy', put);
+    setOutcome(isCopied ? 'copied' : 'failed');
+    if (!isCopied) return;
+    getSelection().removeAllRanges();
+    setTimeout(setOutcome, 2000);
   };
-  return html`<button type="button" class="copy" onClick=${copy} aria-label="Copy ${what}">
-    ${done ? 'Copied' : 'Copy'}</button>`;
+  return html`<button type="button" class="copy" onClick=${copy} aria-label="Copy command">${outcome === 'copied' ? 'Copied' : 'Copy'}</button>
+    ${outcome === 'failed' && html`<span class="warning" role="alert">The browser refused to copy. Copy the selected text yourself.</span>`}`;
 }
 
 /// The command line that does or says the same.
@@ -46,7 +48,8 @@ export const Command = ({ text, children }) => text && html`
     <code tabindex="0">${text}</code><${Copy} text=${text} /></div>`;
 
 /// `columns`: [head, cell of a row, class]. Wide ones scroll by themselves, unless `stacked` lists their cells vertically on a phone.
-export const Table = ({ of, columns, rows, id, stacked }) => html`
+/// A table with actions is stacked, so that they stay on the screen.
+export const Table = ({ of, columns, rows, id, stacked = columns.some(([head]) => head === 'Actions') }) => html`
   <div class=${stacked ? 'scroll cards' : 'scroll'} tabindex="0" role="region" aria-label=${of}>
     <table><caption class="hidden">${of}</caption>
       <thead><tr>${columns.map(([head, , kind]) => html`<th scope="col" class=${kind}>${head}</th>`)}</tr></thead>
@@ -62,69 +65,3 @@ export const State = ({ is, children }) => html`
 
 export const Bar = ({ part, of, what }) => html`
   <progress max=${of || 1} value=${of ? part : 1} aria-label=${what}></progress>`;
-
-/// A button that opens what is to be decided. `run` gets the fields by name; what it returns is shown, if
-/// anything. `typed`: a name to be typed before anything is destroyed.
-export function Action({ label, submitLabel, title, command, typed, opened, ready, run, done, danger, children }) {
-  const dialog = useRef(), form = useRef();
-  const [isOpen, setOpen] = useState(false);
-  const [fields, setFields] = useState({});
-  const [state, setState] = useState({});
-  const read = () => setFields(Object.fromEntries(new FormData(form.current)));
-  useEffect(() => {
-    if (!isOpen) return;
-    dialog.current.showModal();
-    // An input follows its default until its value is assigned, and a poll can change the default.
-    for (const input of form.current.querySelectorAll('input')) {
-      Object.assign(input, input.type === 'checkbox' ? { checked: input.checked } : { value: input.value });
-    }
-    read();
-  }, [isOpen]);
-  const open = () => {
-    opened?.();
-    setState({});
-    setOpen(true);
-  };
-  const needsConsent = state.problem?.code === 'CONSENT_REQUIRED';
-  const values = state.hasConsent ? { ...fields, consent: 'true' } : fields;
-  const onInput = ({ target }) => {
-    read();
-    // Consent covers only the request that the server refused, so editing a field withdraws it.
-    if (needsConsent) setState(target.id === 'consent' ? { ...state, hasConsent: target.checked } : {});
-  };
-  const submit = async event => {
-    event.preventDefault();
-    setState({ isBusy: true });
-    try {
-      const element = dialog.current;
-      const result = await run(values, () => element.open);
-      setState({ result });
-      done?.();
-      if (!result) element.close();
-    } catch (problem) {
-      setState({ problem });
-    }
-  };
-  const text = typeof command === 'function' ? command(values) : command;
-  const word = typeof typed === 'function' ? typed(fields) : typed;
-  const isHeld = state.isBusy || needsConsent && !state.hasConsent || word && fields.typed !== word || ready?.(fields) === false;
-  return html`<button type="button" class=${danger ? 'danger' : ''} onClick=${open}>${label}</button>
-    ${isOpen && html`<dialog ref=${dialog} onClose=${() => setOpen(false)} aria-labelledby="asked">
-      <h2 id="asked">${title ?? label}</h2>
-      ${state.result
-        ? html`<div role="status">${state.result}</div>
-          <div class="buttons"><button type="button" onClick=${() => dialog.current.close()}>Close</button></div>`
-        : html`<form ref=${form} onSubmit=${submit} onInput=${onInput}>
-          ${typeof children === 'function' ? children(fields) : children}
-          ${word && html`<label>Type <strong>${word}</strong> to confirm
-            <input name="typed" autocomplete="off" autocapitalize="off" spellcheck=${false} /></label>`}
-          ${text && html`<${Command} text=${text}>CLI equivalent:<//>`}
-          <${Failure} problem=${state.problem} />
-          ${needsConsent && html`<label><input type="checkbox" id="consent" /> I understand, and consent to this change</label>`}
-          <div class="buttons">
-            <button type="button" onClick=${() => dialog.current.close()}>Cancel</button>
-            <button type="submit" class=${danger ? 'danger main' : 'main'} disabled=${isHeld}>
-              ${state.isBusy ? 'Working …' : submitLabel ?? label.replace(' …', '')}</button>
-          </div></form>`}
-    </dialog>`}`;
-}

@@ -2,7 +2,8 @@
 
 import { html } from './vendor/preact-htm.js';
 import { ONLY_NEW, call, named, useLive } from './api.js';
-import { Action, Answer, Command, Table, Time } from './ui.js';
+import { Action } from './dialog.js';
+import { Answer, Command, Table, Time } from './ui.js';
 import { bytes, duration, number, option, sh } from './words.js';
 
 const limits = row => [row.keep_seconds && `${duration(row.keep_seconds)} without a pull`, row.max_bytes && bytes(row.max_bytes)]

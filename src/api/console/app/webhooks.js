@@ -2,7 +2,8 @@
 
 import { html } from './vendor/preact-htm.js';
 import { ONLY_NEW, call, named, useLive } from './api.js';
-import { Action, Answer, Command, Table, Time } from './ui.js';
+import { Action } from './dialog.js';
+import { Answer, Command, Table, Time } from './ui.js';
 import { counted, option, sh } from './words.js';
 
 const KINDS = { push: 'Image pushed', delete: 'Image deleted', whole: 'Image replicated to a region', pullable: 'Image passed the pull policies' };
