@@ -103,6 +103,7 @@ test('a failed logout is shown, and a successful one ends the session', async ()
     await page.getByRole('alert').getByText('Failed to log out').waitFor();
     await page.unroute('**/api/v1/session');
     await page.reload();
+    await button('Log out').waitFor();
   }
   await button('Log out').click();
   await page.getByLabel('Username').waitFor();
