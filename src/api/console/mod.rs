@@ -38,6 +38,7 @@ const FILES: &[(&str, &[u8])] = &files! {
     "blocks.js" "menu.js" "outlook.js" "pulls.js"
     "health.js" "levels.js" "map-layout.js" "region-links.js" "region-state.js" "symbols.js"
     "address.js" "dialog.js"
+    "add-region.js" "region.js" "region-actions.js" "region-figures.js" "tolerance.js"
     "vendor/preact-htm.js"
 };
 

@@ -59,6 +59,9 @@ pub struct Removal {
 pub struct DrainRequest {
     #[serde(default)]
     pub grace_seconds: Option<u64>,
+    /// Previews the effect on the cluster without draining the region.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
 }
 
 /// Request body of `PUT /api/v1/regions/{name}/role`.
@@ -66,6 +69,9 @@ pub struct DrainRequest {
 #[serde(deny_unknown_fields)]
 pub struct RoleRequest {
     pub role: Role,
+    /// Previews the effect on the cluster without changing the role.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub dry_run: bool,
 }
 
 /// Response body of `POST /api/v1/regions/{name}/end-wait`.

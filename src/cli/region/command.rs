@@ -276,7 +276,10 @@ async fn set_role(
     format: Format,
 ) -> Result<(), Failure> {
     let name = region.to_string();
-    let body = RoleRequest { role };
+    let body = RoleRequest {
+        role,
+        dry_run: false,
+    };
     let changed = client.send(PutRegionRole { name, body }).await?;
     let next_step = "check progress with `roadstead region list`";
     let headline = format!("{region} is becoming a {role}\n");

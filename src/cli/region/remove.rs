@@ -71,6 +71,7 @@ pub async fn drain(
     let name = region.to_string();
     let body = DrainRequest {
         grace_seconds: Some(grace.as_secs()),
+        dry_run: false,
     };
     client.send(DrainRegion { name, body }).await
 }

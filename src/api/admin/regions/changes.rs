@@ -69,10 +69,10 @@ async fn drain(
             format!("the grace period of {seconds} s exceeds the maximum of {MAX_GRACE_SECONDS} s");
         return Err(ApiError::invalid(message, HINT));
     }
-    let drain = Command::Drain(pb::Drain {
+    let drain = pb::Drain {
         node: node.id.0,
         grace_ms: seconds * 1000,
-    });
+    };
     let detail = format!("grace period {seconds} s");
     let inputs = gather(&api, true).await?;
     let outage = Outage {
@@ -81,7 +81,12 @@ async fn drain(
     };
     let mut warnings = inputs.departure_warnings(&name, outage);
     warnings.extend(under_replication_warning(&api.metadata.view(), &node)?);
-    caller.commit("region-drain", &name, detail, drain).await?;
+    if !request.dry_run {
+        let drain = Command::Drain(drain);
+        caller.commit("region-drain", &name, detail, drain).await?;
+    } else if let Some(refused) = api.metadata.view().check_drain(&drain)? {
+        return Err(ApiError::from_rejection(&refused));
+    }
     let mut response = change_response(
         &api,
         &api.metadata.view().nodes()?,
@@ -117,7 +122,7 @@ async fn set_role(
     State(api): State<Api>,
     caller: Caller,
     Path(name): Path<String>,
-    Body(RoleRequest { role }): Body<RoleRequest>,
+    Body(RoleRequest { role, dry_run }): Body<RoleRequest>,
 ) -> ApiResult<RegionChanged> {
     let node = member_node(&api, &name)?;
     let nodes = api.metadata.view().nodes()?;
@@ -127,11 +132,16 @@ async fn set_role(
     {
         return Err(ApiError::conflict(reason, QUORUM_HINT));
     }
-    let set = Command::SetRole(pb::SetRole {
+    let set = pb::SetRole {
         node: node.id.0,
         role: pb::Role::from(role).into(),
-    });
-    caller.commit("region-role", &name, role, set).await?;
+    };
+    if !dry_run {
+        let set = Command::SetRole(set);
+        caller.commit("region-role", &name, role, set).await?;
+    } else if let Some(refused) = api.metadata.view().check_role(&set)? {
+        return Err(ApiError::from_rejection(&refused));
+    }
     change_response(&api, &nodes, name, Some(role), &ArbiterSetup::of(&inputs))
 }
 

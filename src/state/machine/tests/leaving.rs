@@ -266,6 +266,28 @@ fn role_change_keeps_last_voter() {
 }
 
 #[test]
+fn previews_of_drain_and_role_change_refuse_alike_and_change_nothing() {
+    let mut replica = Replica::new();
+    let drain_of = |node| pb::Drain { node, grace_ms: 0 };
+    let demotion_of = |node| pb::SetRole {
+        node,
+        role: pb::Role::from(Role::Learner).into(),
+    };
+    for node in [2, 3] {
+        let before = replica.dump();
+        assert_eq!(replica.view().check_drain(&drain_of(node)).unwrap(), None);
+        assert_eq!(replica.view().check_role(&demotion_of(node)).unwrap(), None);
+        assert_eq!(replica.dump(), before);
+        replica.propose_ok(Body::Drain(drain_of(node)));
+        replica.propose_ok(Body::SetRole(demotion_of(node)));
+    }
+    let refused = replica.view().check_drain(&drain_of(1)).unwrap().unwrap();
+    assert!(refused.message.contains("last active data region"));
+    let refused = replica.view().check_role(&demotion_of(1)).unwrap().unwrap();
+    assert_eq!(refused.message, "cannot demote the last voter");
+}
+
+#[test]
 fn cluster_version_never_decreases() {
     let mut replica = Replica::new();
     let raise = |to| Body::RaiseVersion(pb::RaiseVersion { to });

@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use std::io;
 
 use crate::model::lineage::{Kinship, Origin, RestoreRecord};
+use crate::model::proto::state::v1 as pb;
 use crate::model::topology::{NodeId, RegionName, Role};
 use crate::state::keys;
 use crate::state::machine::context::catch_refusal;
@@ -114,6 +115,18 @@ impl View {
     ) -> io::Result<Option<String>> {
         let refusal = catch_refusal(self.dry_run(|apply| apply.try_removal(node, forced)))?.err();
         Ok(refusal.map(|refusal| refusal.shown().message))
+    }
+
+    /// Returns the state machine's refusal of `drain`, if it would give one.
+    pub(crate) fn check_drain(&self, drain: &pb::Drain) -> io::Result<Option<pb::Refused>> {
+        let refusal = catch_refusal(self.dry_run(|apply| apply.drain(drain)))?.err();
+        Ok(refusal.map(|refusal| refusal.shown()))
+    }
+
+    /// Returns the state machine's refusal of the role change `set`, if it would give one.
+    pub(crate) fn check_role(&self, set: &pb::SetRole) -> io::Result<Option<pb::Refused>> {
+        let refusal = catch_refusal(self.dry_run(|apply| apply.set_role(set)))?.err();
+        Ok(refusal.map(|refusal| refusal.shown()))
     }
 
     /// Returns whether the cluster has one member and had others, as after a restore or a recovery.
