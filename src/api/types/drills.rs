@@ -400,11 +400,23 @@ pub struct DrillRegion {
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Drills {
     pub running: Option<Maintenance>,
+    /// Present if `running` is a drill, unless it started before the upgrade from 0.8.0 was finalized.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timing: Option<DrillTiming>,
     /// Reports of past drills, newest first. Without `*:admin`, they omit the details that may name repositories.
     pub reports: Vec<DrillReport>,
     /// Absent if drills are not scheduled.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub schedule: Option<DrillSchedule>,
+}
+
+/// The times of a running drill. Its `seconds_left` also includes the time allowed for recovery.
+#[derive(Clone, Copy, Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct DrillTiming {
+    /// The planned duration of the fault.
+    pub fault_seconds: u64,
+    /// The time since the drill started.
+    pub elapsed_ms: u64,
 }
 
 /// A check that a drill could not make. It does not fail the drill.

@@ -155,12 +155,7 @@ pub async fn run(
     let (images, real_images, started) = match start.await {
         Ok(prepared) => prepared,
         Err(failure) => {
-            // Another drill that has started meanwhile still needs its images.
-            let query = ScenariosQuery::default();
-            let drills = client.send(ListDrills { query }).await;
-            if drills.is_ok_and(|it| it.running.is_none()) {
-                with_elapsed_time("deleting test images", clean_up(client)).await;
-            }
+            clean_up_unless_in_use(client).await;
             return Err(failure);
         }
     };
@@ -194,9 +189,10 @@ pub async fn run(
     let report = match measured {
         Ok(report) => report,
         Err(failure) => {
+            let failure = explain_if_ended(failure, &drill.started.id);
             evidence.interrupted(&failure, &drill.timeline.events.borrow());
             drill.abort().await?;
-            with_elapsed_time("deleting test images", clean_up(&drill.client)).await;
+            clean_up_unless_in_use(&drill.client).await;
             return Err(failure);
         }
     };
@@ -210,6 +206,26 @@ pub async fn run(
         format!("the drill failed: {}", report.problems.join("; ")),
         format!("view the report with `roadstead drill report {id}`"),
     ))
+}
+
+/// Deletes the test images, unless another drill has started meanwhile and needs its own.
+async fn clean_up_unless_in_use(client: &Client) {
+    let query = ScenariosQuery::default();
+    let drills = client.send(ListDrills { query }).await;
+    if drills.is_ok_and(|drills| drills.running.is_none()) {
+        with_elapsed_time("deleting test images", clean_up(client)).await;
+    }
+}
+
+/// Replaces the refusal that follows `drill abort`, or "End now" in the console, with its meaning.
+fn explain_if_ended(failure: Failure, id: &str) -> Failure {
+    if failure.api_code() != Some("NAME_UNKNOWN") {
+        return failure;
+    }
+    Failure::other(
+        "the drill was ended before this command had finished it",
+        format!("see who ended it with `roadstead drill report {id}`"),
+    )
 }
 
 /// Returns whether the drill could test a failover, if `--server` had a shared name.
@@ -580,13 +596,23 @@ impl Drill<'_> {
     async fn abort(&self) -> Result<(), Failure> {
         let id = self.started.id.clone();
         let query = ScenariosQuery::default();
-        let result = self.client.send(AbortDrill { id, query }).await;
-        result.map(drop).map_err(|_| {
-            Failure::unhealed(
-                "failed to stop the drill cleanly; the region returns to service automatically \
-                 within ten seconds",
-                "check `roadstead status`, then run `roadstead drill abort`",
-            )
-        })
+        if self.client.send(AbortDrill { id, query }).await.is_ok() {
+            return Ok(());
+        }
+        // The request also fails if somebody else has ended the drill. Only then does it have a report.
+        let query = ScenariosQuery::ALL;
+        if let Ok(drills) = self.client.send(ListDrills { query }).await
+            && drills
+                .reports
+                .iter()
+                .any(|report| report.id == self.started.id)
+        {
+            return Ok(());
+        }
+        Err(Failure::unhealed(
+            "failed to stop the drill cleanly; the region returns to service automatically \
+             within ten seconds",
+            "check `roadstead status`, then run `roadstead drill abort`",
+        ))
     }
 }

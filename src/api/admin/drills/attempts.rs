@@ -10,7 +10,7 @@ use axum::extract::State;
 
 use crate::api::admin::call::{Api, ApiError, ApiResult, Body, Caller};
 use crate::api::admin::drills::running::HINT;
-use crate::api::types::{DrillPlan, DrillReport, Unfinished};
+use crate::api::types::{DrillPlan, DrillReport, DrillTiming, Unfinished};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::topology::RegionName;
@@ -71,6 +71,14 @@ pub async fn record_abort(api: &Api, caller: &Caller, id: &str) -> Result<(), Ap
     let problem = format!("{} ended the drill", caller.actor());
     report.problems.push(problem);
     store(caller, &report, true).await
+}
+
+/// Returns the times of the running drill `id`, if its start was stored.
+pub fn timing(api: &Api, id: &str) -> io::Result<Option<DrillTiming>> {
+    Ok(stored(api, id)?.map(|started| DrillTiming {
+        fault_seconds: started.seconds,
+        elapsed_ms: api.metadata.wall_ms().saturating_sub(started.began_ms),
+    }))
 }
 
 /// Sets the cluster and the account as this node knows them, whatever the client has sent.

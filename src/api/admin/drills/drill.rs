@@ -82,8 +82,14 @@ fn drills(api: &Api, query: QueryParams<ScenariosQuery>) -> io::Result<Drills> {
             report.problems.push(problem.to_owned());
         }
     }
+    let running = running(api)?;
+    let timing = match &running {
+        Some(running) => attempts::timing(api, &running.id)?,
+        None => None,
+    };
     Ok(Drills {
-        running: running(api)?,
+        running,
+        timing,
         reports,
         schedule: schedule::current(api)?,
     })
