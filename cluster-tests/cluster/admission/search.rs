@@ -55,8 +55,10 @@ async fn find_lists_affected_platforms_and_unscanned_images() {
         (&["CVE-2026-7"], "use `--cve`"),
         (&["--cve", "2026-7"], "only a complete ID"),
         (&["registry.example.com/acme/app"], "host name"),
-        (&[&layer[7..19]], "start it with sha256:"),
-        (&[layer], "use `--layer`"),
+        (&[&layer[7..18]], "start it with sha256:"),
+        (&[&layer[..18]], "to search for a layer"),
+        (&[&layer[7..19]], "v1 (index)"),
+        (&[layer], "v1 (index)"),
         (
             &["--cve", "CVE-1", "--prefix", "acne"],
             "covered no container",

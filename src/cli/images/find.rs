@@ -12,7 +12,7 @@ use crate::model::oci::Digest;
 #[derive(Debug, clap::Args)]
 #[command(group = clap::ArgGroup::new("criteria").required(true).multiple(true))]
 pub struct FindArgs {
-    /// Text to match in any part of REPO:TAG, ignoring case, or a digest prefix such as sha256:4f2a
+    /// Text to match in any part of REPO:TAG, ignoring case, or the start of the digest of an image or layer
     #[arg(group = "criteria")]
     name: Option<String>,
     /// Find images that contain this layer
@@ -56,10 +56,14 @@ impl FindArgs {
             Some("to search for a vulnerability, use `--cve`")
         } else if host.contains(['.', ':']) {
             Some("omit the host name")
-        } else if name.len() >= 7 && name.bytes().all(|byte| byte.is_ascii_hexdigit()) {
-            Some("to search for a digest, start it with sha256:")
-        } else if name.starts_with("sha256:") && self.layer.is_none() && self.cve.is_none() {
-            Some("to search for a layer, use `--layer`")
+        } else if (7..12).contains(&name.len()) && name.bytes().all(|byte| byte.is_ascii_hexdigit())
+        {
+            Some("to search for a digest, start it with sha256: or give at least 12 digits")
+        } else if name
+            .strip_prefix("sha256:")
+            .is_some_and(|hex| hex.len() < 12)
+        {
+            Some("to search for a layer, give at least 12 digits")
         } else {
             None
         }

@@ -116,6 +116,32 @@ fn layer_search_includes_untagged_deleted_and_incomplete_images() {
     let expected = ["a 100", "a 101", "cache 104", "gone 103 bin"];
     assert_eq!(find(&replica, by_layer(1)), expected);
     assert!(find(&replica, by_layer(3)).is_empty());
+
+    let by_name = |text: &str| {
+        let name = Some(text.to_owned());
+        find(&replica, SearchQuery { name, ..query() })
+    };
+    let layer = digest(1).to_string();
+    for text in [
+        &layer[..],
+        &layer[7..],
+        &layer[..19],
+        &layer[7..19],
+        &layer[7..20],
+    ] {
+        assert_eq!(by_name(text), expected, "{text}");
+    }
+    assert_eq!(by_name(&format!("gone@{layer}")), ["gone 103 bin"]);
+    let other_algorithm = format!("sha512:{}", &layer[7..]);
+    let too_long = format!("{layer}0");
+    for text in [
+        &layer[..18],
+        &layer[7..18],
+        &other_algorithm[..],
+        &too_long[..],
+    ] {
+        assert!(by_name(text).is_empty(), "{text}");
+    }
 }
 
 #[test]
@@ -163,6 +189,9 @@ fn name_search_follows_tags_through_nested_indexes() {
     assert!(by_name(&format!("other@{pinned}"), None).is_empty());
     let start = &digest(101).to_string()[..19];
     assert_eq!(by_name(start, None), ["shop/web 101"]);
+    assert_eq!(by_name(&start[7..], None), ["shop/web 101"]);
+    assert_eq!(by_name(&pinned[7..], None), release);
+    assert!(by_name(&start[7..18], None).is_empty());
     let shared = digest(100);
     assert_eq!(by_name(&shared.to_string(), None).len(), 2);
     assert_eq!(by_name(&format!("other@{shared}"), None), ["other 100"]);

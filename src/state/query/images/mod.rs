@@ -4,6 +4,7 @@ mod blocks;
 pub(super) mod completeness;
 pub(super) mod contents;
 pub(crate) mod copies;
+mod digest_start;
 mod important;
 pub(super) mod manifests;
 mod omitted;

@@ -23,6 +23,7 @@ use crate::model::oci::{Digest, Manifest, RepositoryName};
 use crate::model::proto::state::v1 as pb;
 use crate::model::scanner::Scanner;
 use crate::state::keys::{self, PartOf};
+use crate::state::query::images::digest_start::DigestStart;
 use crate::state::query::images::search_scope::{Scope, end_of, read_records, successor};
 use crate::state::query::view::View;
 
@@ -37,7 +38,8 @@ pub(crate) struct SearchQuery {
     pub repositories: Pattern,
     /// Lowercase text that occurs in the repository name, or in `REPOSITORY:TAG` for a tag of the
     /// manifest or of an index that lists it. The start of their digests matches too, optionally
-    /// after `@` and the end of the repository name. A tag before the `@` is ignored.
+    /// after `@` and the end of the repository name. A tag before the `@` is ignored. A start that
+    /// is long enough also matches the digest of a blob that the manifest lists.
     pub name: Option<String>,
     /// A blob that the manifest lists, whether or not the repository has it.
     pub layer: Option<Digest>,
@@ -173,9 +175,11 @@ impl Search<'_> {
     /// Returns false if no manifest of `repository`, which is stored as `name`, can match the query.
     fn may_match(&self, name: &str, repository: &str) -> io::Result<bool> {
         let view = self.view;
+        let lists = |blob: &Digest| -> io::Result<bool> {
+            Ok(view.has(keys::link(blob, name))? || view.has_any(keys::missing(name, blob))?)
+        };
         if let Some(layer) = &self.query.layer
-            && !view.has(keys::link(layer, name))?
-            && !view.has_any(keys::missing(name, layer))?
+            && !lists(layer)?
         {
             return Ok(false);
         }
@@ -183,7 +187,7 @@ impl Search<'_> {
         if let Ok(digest) = text.rsplit('@').next().unwrap_or(text).parse()
             && !repository.ends_with(Digest::algorithm(&digest).as_str())
         {
-            return view.has(keys::repository_manifest(name, &digest));
+            return Ok(view.has(keys::repository_manifest(name, &digest))? || lists(&digest)?);
         }
         // A tag contains none of `:`, `@` and `/`.
         Ok(match text.split_once([':', '@']) {
@@ -288,12 +292,12 @@ impl Search<'_> {
         let without_tag = repository.rsplit_once(':');
         let without_tag = without_tag.filter(|(_, tag)| !tag.contains('/'));
         let repository = without_tag.map_or(repository, |(name, _)| name);
-        let may_be_digest = start.starts_with("sha256:") || start.starts_with("sha512:");
+        let start = DigestStart::parse(start);
         let matches_digest = |name: &str, encoded_digest: &[u8]| {
-            may_be_digest
-                && name.ends_with(repository)
-                && keys::take_digest(encoded_digest)
-                    .is_some_and(|(digest, _)| digest.to_string().starts_with(start))
+            name.ends_with(repository)
+                && start
+                    .as_ref()
+                    .is_some_and(|start| start.matches(encoded_digest))
         };
         let is_named = |candidate: &Candidate| {
             let name = candidate.source.repository.as_str();
@@ -313,7 +317,7 @@ impl Search<'_> {
             }
         })?;
         let mut children: HashMap<Vec<u8>, Vec<Vec<u8>>> = HashMap::new();
-        if may_be_digest || !pending.is_empty() {
+        if start.is_some() || !pending.is_empty() {
             self.scan_related(
                 batch,
                 keys::PARENT_INDEXES.prefix(),
@@ -331,26 +335,52 @@ impl Search<'_> {
             pending.extend(children.remove(&path).unwrap_or_default());
             selected.insert(path);
         }
+        if let Some(start) = start.as_ref().filter(|start| start.identifies_blobs()) {
+            let blobs = start.referenced_blobs(self.view)?;
+            let mut listing = self.listing(batch, &blobs, |blob| start.matches(blob))?;
+            listing.retain(|path| {
+                keys::split_path(path).is_some_and(|(name, _, _)| {
+                    keys::repository_of_bin(name)
+                        .unwrap_or(name)
+                        .ends_with(repository)
+                })
+            });
+            selected.extend(listing);
+        }
         batch.retain(|candidate| selected.contains(&candidate.path[..]) || is_named(candidate));
         Ok(())
     }
 
-    /// A manifest references a layer only if some repository has both, so this also looks for
-    /// manifests that list the layer as an absent blob.
-    fn filter_by_layer(&self, batch: &mut Vec<Candidate>, layer: &Digest) -> io::Result<()> {
-        let mut referencing = HashSet::new();
-        let (references, all) = (keys::manifests_with(layer), digests(batch, |_| true));
-        read_records(self.view, &references, all, |number, _| {
-            referencing.insert(batch[number].path.to_vec());
-            Ok(())
-        })?;
-        let layer = keys::encoded_digest(layer);
+    /// Returns the paths of the manifests that reference one of `blobs`. A manifest references a blob
+    /// only if some repository has both, so this adds the manifests that list an absent blob whose
+    /// encoded digest `is_wanted` accepts.
+    fn listing(
+        &self,
+        batch: &[Candidate],
+        blobs: &[Digest],
+        is_wanted: impl Fn(&[u8]) -> bool,
+    ) -> io::Result<HashSet<Vec<u8>>> {
+        let mut paths = HashSet::new();
+        for blob in blobs {
+            let (references, all) = (keys::manifests_with(blob), digests(batch, |_| true));
+            read_records(self.view, &references, all, |number, _| {
+                paths.insert(batch[number].path.to_vec());
+                Ok(())
+            })?;
+        }
         self.scan_related(batch, keys::MISSING.prefix(), |name, blob, manifest| {
-            if *blob == layer[..] {
-                referencing.insert(keys::path(name, manifest));
+            if is_wanted(blob) {
+                paths.insert(keys::path(name, manifest));
             }
         })?;
-        batch.retain(|candidate| referencing.contains(&candidate.path[..]));
+        Ok(paths)
+    }
+
+    fn filter_by_layer(&self, batch: &mut Vec<Candidate>, layer: &Digest) -> io::Result<()> {
+        let encoded = keys::encoded_digest(layer);
+        let blobs = std::slice::from_ref(layer);
+        let listing = self.listing(batch, blobs, |blob| *blob == encoded[..])?;
+        batch.retain(|candidate| listing.contains(&candidate.path[..]));
         Ok(())
     }
 
