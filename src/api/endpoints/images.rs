@@ -27,6 +27,7 @@ endpoints! {
         access: Access::Authenticated,
         query: RepositoriesQuery,
         response: Repositories,
+        errors: [422],
     }
     GetRepository: GET "/api/v1/repositories/{*name}" {
         summary: "Get a repository and its tags",
@@ -137,6 +138,8 @@ endpoints! {
 pub struct RepositoriesQuery {
     /// Return only names that contain this text
     pub search: Option<String>,
+    /// `name` (default), or `newest` or `oldest` by the last push
+    pub sort: Option<TagOrder>,
     /// The `last` value of the previous page
     pub last: Option<String>,
     /// Maximum number of repositories per page (up to 1000)
@@ -176,7 +179,7 @@ pub struct ImagesQuery {
 #[derive(Default, Serialize, Deserialize, JsonSchema)]
 #[serde(deny_unknown_fields)]
 pub struct ImageSearchQuery {
-    /// Text in the repository name or in `REPOSITORY:TAG`, or the start of a manifest digest
+    /// Text in the repository name or in `REPOSITORY:TAG`, or the start of the digest of a manifest, layer or config
     pub name: Option<String>,
     /// Digest of a layer or config that the image contains
     pub layer: Option<String>,

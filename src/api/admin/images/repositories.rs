@@ -12,9 +12,12 @@ use crate::api::admin::images::badges::badges_of;
 use crate::api::admin::images::tag_page::{
     DEFAULT_TAGS_PER_PAGE, MAX_TAGS_PER_PAGE, TagPage, with_platforms,
 };
-use crate::api::admin::images::tag_selection::{MAX_TAGS_READ, TagFilter};
+use crate::api::admin::images::tag_selection::{MAX_TAGS_READ, Selection, TagFilter};
 use crate::api::endpoints::{GetRepository, ListRepositories, RepositoriesQuery, TagQuery};
-use crate::api::types::{Repositories, RepositoryRow, RepositoryShown, RepositorySummary};
+use crate::api::types::{
+    Repositories, RepositoryRow, RepositoryShown, RepositorySummary, TagOrder,
+};
+use crate::model::access::Principal;
 use crate::model::oci::{Digest, RepositoryName, Tag};
 use crate::model::proto::state::v1 as pb;
 use crate::state::View;
@@ -65,6 +68,40 @@ fn row(
     })
 }
 
+fn parse_filter(
+    search: Option<String>,
+    order: Option<TagOrder>,
+    last: Option<String>,
+) -> Result<TagFilter, ApiError> {
+    let search = search.unwrap_or_default();
+    let hint = "pass the `last` value of the previous page, with the same `sort`";
+    TagFilter::new(&search, order.unwrap_or_default(), last.as_deref())
+        .ok_or_else(|| ApiError::invalid("`last` is not a valid cursor", hint))
+}
+
+/// Selects a page of the repositories that the principal may pull from. Returns `None` if there are
+/// too many to sort by time.
+fn select(
+    view: &View,
+    principal: &Principal,
+    now_ms: u64,
+    filter: &TagFilter,
+    limit: usize,
+) -> std::io::Result<Option<Selection<pb::RepositoryRecord>>> {
+    filter.select(limit, MAX_NAMES_SEARCHED, |after, count| {
+        let mut records = Vec::new();
+        for name in view.repositories_seen_by(principal, after, count, now_ms)? {
+            // The filter drops the other names, so their records need not be read.
+            let record = match name.parse::<RepositoryName>() {
+                Ok(parsed) if filter.matches(&name) => view.repository(&parsed)?,
+                _ => None,
+            };
+            records.push((name, record.unwrap_or_default()));
+        }
+        Ok(records)
+    })
+}
+
 async fn list(
     State(api): State<Api>,
     caller: Caller,
@@ -72,37 +109,28 @@ async fn list(
 ) -> ApiResult<Repositories> {
     let page = parse_query(query, IMAGE_HINT)?;
     let limit = page_size(page.limit, MAX_PAGE_SIZE);
+    let filter = parse_filter(page.search, page.sort, page.last)?;
     let read = api.metadata.full_read(|_| Ok(())).await?;
     let (principal, now_ms) = (caller.principal.clone(), caller.now_ms());
-    let search = page.search.unwrap_or_default().to_lowercase();
     let has_accounts = api.login.has_accounts();
     let walked = api.walk(move |view| {
-        let (mut repositories, mut after, mut remaining) =
-            (Vec::new(), page.last, MAX_NAMES_SEARCHED);
-        while repositories.len() < limit && remaining > 0 {
-            let names =
-                view.repositories_seen_by(&principal, after.as_deref(), MAX_PAGE_SIZE, now_ms)?;
-            remaining = remaining.saturating_sub(names.len());
-            let is_last_batch = names.len() < MAX_PAGE_SIZE;
-            for name in names {
-                if repositories.len() == limit {
-                    break;
-                }
-                if name.contains(&search)
-                    && let Ok(parsed) = name.parse::<RepositoryName>()
-                    && let Some(record) = view.repository(&parsed)?
-                {
-                    repositories.push(row(view, &parsed, record, has_accounts)?);
-                }
-                after = Some(name);
-            }
-            if is_last_batch && repositories.len() < limit {
-                return Ok((repositories, None));
+        let Some(selection) = select(view, &principal, now_ms, &filter, limit)? else {
+            return Ok(None);
+        };
+        let mut repositories = Vec::new();
+        for (name, record) in selection.records {
+            if let Ok(name) = name.parse::<RepositoryName>() {
+                repositories.push(row(view, &name, record, has_accounts)?);
             }
         }
-        Ok((repositories, after))
+        Ok(Some((repositories, selection.next)))
     });
-    let (repositories, last) = walked.await?;
+    let too_many = || {
+        too_many_to_sort(format!(
+            "there are more than {MAX_NAMES_SEARCHED} repositories"
+        ))
+    };
+    let (repositories, last) = walked.await?.ok_or_else(too_many)?;
     Ok(Json(Repositories {
         last,
         repositories,
@@ -121,8 +149,8 @@ fn summary(name: &RepositoryName, record: pb::RepositoryRecord) -> RepositorySum
     }
 }
 
-fn too_many_to_sort(name: &RepositoryName) -> ApiError {
-    let message = format!("{name} has more than {MAX_TAGS_READ} tags, too many to sort by time");
+fn too_many_to_sort(excess: String) -> ApiError {
+    let message = format!("{excess}, too many to sort by time");
     let hint = "sort by name instead";
     ApiError::new(StatusCode::UNPROCESSABLE_ENTITY, "TOO_LARGE", message, hint)
 }
@@ -136,12 +164,7 @@ async fn show(
     let Path(text) = path.map_err(|error| invalid_image(error.body_text()))?;
     let hint = "the parameters are `search`, `sort`, `badges`, `brief`, `last` and `limit`";
     let query = parse_query(query, hint)?;
-    let search = query.search.unwrap_or_default();
-    let order = query.sort.unwrap_or_default();
-    let Some(filter) = TagFilter::new(&search, order, query.last.as_deref()) else {
-        let hint = "pass the `last` value of the previous page, with the same `sort`";
-        return Err(ApiError::invalid("`last` is not a valid cursor", hint));
-    };
+    let filter = parse_filter(query.search, query.sort, query.last)?;
     let name: RepositoryName = text.parse().map_err(invalid_image)?;
     let subject = format!("repository {name}");
     let rights = api
@@ -174,7 +197,8 @@ async fn show(
         };
         Ok(Some((found, last)))
     });
-    let (found, last) = walked.await?.ok_or_else(|| too_many_to_sort(&name))?;
+    let too_many = || too_many_to_sort(format!("{name} has more than {MAX_TAGS_READ} tags"));
+    let (found, last) = walked.await?.ok_or_else(too_many)?;
     let mut tags = with_platforms(&api, found).await;
     if has_badges {
         let mut subjects = Vec::new();
@@ -198,4 +222,43 @@ async fn show(
         is_frozen: view.frozen_by(name.as_str())?.is_some(),
         has_anonymous_networks: !view.anonymous_from(name.as_str())?.0.is_empty(),
     }))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::model::access::Who;
+    use crate::state::machine::tests::replica::{Replica, push, put};
+
+    #[test]
+    fn pages_of_repositories_follow_the_order_and_the_search() {
+        let mut replica = Replica::new();
+        for (repository, pushed_at_ms) in
+            [("team/a", 20), ("team/b", 30), ("x", 40), ("team/c", 10)]
+        {
+            let manifest = push(repository, 100, &["v1"], &[1]);
+            replica.propose_ok(put(pb::PutManifest {
+                pushed_at_ms,
+                ..manifest
+            }));
+        }
+        let (view, principal) = (replica.view(), Principal::new(Who::Local));
+        for (order, expected) in [
+            (TagOrder::Name, ["team/a", "team/b", "team/c"]),
+            (TagOrder::Newest, ["team/b", "team/a", "team/c"]),
+            (TagOrder::Oldest, ["team/c", "team/a", "team/b"]),
+        ] {
+            let (mut names, mut last) = (Vec::new(), None::<String>);
+            loop {
+                let filter = TagFilter::new("Team", order, last.as_deref()).unwrap();
+                let page = select(&view, &principal, 1, &filter, 2).unwrap().unwrap();
+                names.extend(page.records.into_iter().map(|(name, _)| name));
+                last = page.next;
+                if last.is_none() {
+                    break;
+                }
+            }
+            assert_eq!(names, expected, "{order:?}");
+        }
+    }
 }

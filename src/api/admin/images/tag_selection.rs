@@ -2,6 +2,7 @@
 //!
 //! Tags are stored in name order, so sorting by time reads all of them, in batches, and retains
 //! only one page. A cursor is a position in the order, so it stays valid if its tag is deleted.
+//! The list of repositories is selected in the same way.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -13,7 +14,23 @@ use crate::model::proto::state::v1 as pb;
 pub const MAX_TAGS_READ: usize = 500_000;
 const BATCH_SIZE: usize = 1000;
 
-type TagRecords = Vec<(String, pb::TagRecord)>;
+/// The record of a tag or repository.
+pub trait Pushed {
+    /// Returns the time by which the record is sorted, or 0 if it is unknown.
+    fn push_time_ms(&self) -> u64;
+}
+
+impl Pushed for pb::TagRecord {
+    fn push_time_ms(&self) -> u64 {
+        self.moved_at_ms
+    }
+}
+
+impl Pushed for pb::RepositoryRecord {
+    fn push_time_ms(&self) -> u64 {
+        self.pushed_at_ms
+    }
+}
 
 /// The tags that a request asks for.
 pub struct TagFilter {
@@ -25,8 +42,8 @@ pub struct TagFilter {
 }
 
 /// One page of tags, in the requested order.
-pub struct Selection {
-    pub records: TagRecords,
+pub struct Selection<R = pb::TagRecord> {
+    pub records: Vec<(String, R)>,
     /// The cursor of the next page. A search can return one even with few or no records.
     pub next: Option<String>,
 }
@@ -49,6 +66,11 @@ impl TagFilter {
         })
     }
 
+    /// Returns whether `name` contains the text of the search.
+    pub fn matches(&self, name: &str) -> bool {
+        name.to_lowercase().contains(&self.search)
+    }
+
     /// Returns the cursor of the page that follows `tag`.
     pub fn cursor(&self, tag: &str, pushed_at_ms: u64) -> String {
         match self.order {
@@ -59,25 +81,24 @@ impl TagFilter {
 
     /// Selects up to `limit` tags. `read` returns a number of tags that follow a name. Returns
     /// `None` if sorting by time would read more than about `max_read` tags.
-    pub fn select(
+    pub fn select<R: Pushed>(
         &self,
         limit: usize,
         max_read: usize,
-        read: impl Fn(Option<&str>, usize) -> io::Result<TagRecords>,
-    ) -> io::Result<Option<Selection>> {
+        read: impl Fn(Option<&str>, usize) -> io::Result<Vec<(String, R)>>,
+    ) -> io::Result<Option<Selection<R>>> {
         let is_by_name = self.order == TagOrder::Name;
         let start = self.after.as_ref().filter(|_| is_by_name);
         let mut position = start.map(|(_, tag)| tag.clone());
-        let (mut page, mut read_count) = (BTreeMap::new(), 0);
+        let mut page: BTreeMap<(u64, String), R> = BTreeMap::new();
+        let mut read_count = 0;
         let mut next = loop {
             let batch = read(position.as_deref(), BATCH_SIZE)?;
             read_count += batch.len();
             position = batch.get(BATCH_SIZE - 1).map(|(tag, _)| tag.clone());
             for (tag, record) in batch {
-                let key = (self.order.rank(record.moved_at_ms), tag);
-                if self.after.as_ref().is_none_or(|after| key > *after)
-                    && key.1.to_lowercase().contains(&self.search)
-                {
+                let key = (self.order.rank(record.push_time_ms()), tag);
+                if self.after.as_ref().is_none_or(|after| key > *after) && self.matches(&key.1) {
                     page.insert(key, record);
                     if page.len() > limit {
                         page.pop_last();
@@ -95,7 +116,7 @@ impl TagFilter {
         if page.len() == limit
             && let Some(((_, tag), record)) = page.last_key_value()
         {
-            next = Some(self.cursor(tag, record.moved_at_ms));
+            next = Some(self.cursor(tag, record.push_time_ms()));
         }
         let records = page.into_iter().map(|((_, tag), record)| (tag, record));
         Ok(Some(Selection {
