@@ -362,7 +362,9 @@ fn deletion_counts(deletions: &DeletionPreview, verb: &str) -> Vec<String> {
     let untagged = deletions
         .untagged
         .map(|n| format!("untagged images that {verb} expire: {n}"));
-    [tags, untagged].into_iter().flatten().collect()
+    let expiring = (deletions.expiring_tags > 0)
+        .then(|| format!("tags that {verb} expire later: {}", deletions.expiring_tags));
+    [tags, expiring, untagged].into_iter().flatten().collect()
 }
 
 /// Returns the line that says that automatic runs skip the deletions, if they do.
@@ -390,8 +392,17 @@ fn render_preview(change: &PolicyChange) -> String {
             let due = item.due_at_ms.map_or("now".to_owned(), output::time);
             vec![item.reference.clone(), due]
         });
-        if !deletions.items.is_empty() {
-            lines.push(output::table(&["WOULD DELETE", "DUE"], rows.collect()));
+        let later = deletions
+            .kept
+            .iter()
+            .filter_map(|tag| Some(vec![tag.reference.clone(), output::time(tag.until_ms?)]));
+        let rows = Vec::from_iter(rows.chain(later));
+        let unlisted = (deletions.items.len() + deletions.expiring_tags).saturating_sub(rows.len());
+        if !rows.is_empty() {
+            lines.push(output::table(&["WOULD DELETE", "DUE"], rows));
+        }
+        if unlisted > 0 {
+            lines.push(format!("{unlisted} tags that expire last are not listed"));
         }
         lines.extend(deletion_counts(deletions, "would"));
     }
@@ -455,7 +466,7 @@ fn render_change(change: &PolicyChange) -> String {
         {
             lines.push(format!("first automatic run: not before {time} UTC"));
         }
-        if deletions.tags > Some(0) {
+        if deletions.tags > Some(0) || deletions.expiring_tags > 0 {
             lines.push(format!(
                 "review: roadstead retention plan {prefix} --expiring"
             ));

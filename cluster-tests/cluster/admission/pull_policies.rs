@@ -176,6 +176,8 @@ async fn user_chosen_name_grants_no_exemption() {
         let unset = call(&lead, Method::DELETE, &path, &Value::Null).await;
         assert!(set.0 == 403 && unset.0 == 403, "{key}");
     }
+    let preview = "/api/v1/policies/team?set=scanners%3Dexport-*";
+    assert_eq!(call(&lead, Method::GET, preview, &Value::Null).await.0, 403);
     let body = json!({"scanners": "export-*,other"});
     let changed = expect_ok(call(&admin, Method::PUT, "/api/v1/policies/team", &body).await);
     let warnings = changed["warnings"].to_string();

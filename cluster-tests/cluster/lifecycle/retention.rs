@@ -91,6 +91,25 @@ async fn a_rule_can_be_previewed_and_announces_its_first_run() {
     }
     assert_eq!(run("policy show")["policies"], json!([]));
 
+    let dated = ["set", "team", "keep=v*,*:pushed=30d", "--dry-run"];
+    let text = set(&cluster, 0, &dated);
+    assert!(
+        text.contains("team/app:pr-1") && text.contains("would expire later: 2"),
+        "{text}"
+    );
+    let preview = run("policy set team keep=v*,*:pushed=30d --dry-run");
+    run("policy set team keep=v*,*:pushed=30d");
+    let plan = run("retention plan team");
+    let kept = preview["deletions"]["kept"].as_array().unwrap();
+    assert_eq!(kept.len(), 3);
+    for tag in plan["repositories"][0]["tags"].as_array().unwrap() {
+        let reference = format!("team/app:{}", tag["tag"].as_str().unwrap());
+        let planned =
+            json!({"reference": reference, "rule": tag["rule"], "until_ms": tag["until_ms"]});
+        assert!(kept.contains(&planned), "{planned} {preview}");
+    }
+    run("policy unset team keep");
+
     run("policy set team/app keep=all");
     assert_eq!(run("policy set team/* keep=pr-*")["deletions"]["tags"], 0);
     assert_eq!(

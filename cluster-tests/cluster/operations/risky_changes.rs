@@ -129,6 +129,27 @@ fn changes() -> Vec<Change> {
             "blocks pulls of team/app:main, team/app:v1",
             &[],
         ),
+        policy_change(
+            json!({"findings": "high"}),
+            json!({"findings": "warn:high"}),
+            "policy set team findings=warn:high",
+            "unblocks pulls of team/app:main, team/app:v1",
+            &[],
+        ),
+        policy_change(
+            json!({"immutable": "true"}),
+            json!({"immutable": "v*"}),
+            "policy set team immutable=v*",
+            "no longer immutable, and can be moved or deleted: team/app:main",
+            &[],
+        ),
+        policy_change(
+            json!({"scanners": "none"}),
+            json!({"scanners": "exporter"}),
+            "policy set team scanners=exporter",
+            "exempt from the pull policies of team: exporter",
+            &[],
+        ),
         Change {
             before: upstream("2GB"),
             after: upstream("1GB"),
@@ -150,6 +171,7 @@ async fn every_entry_point_reports_the_same_effects() {
     let admin = cluster.socket_client(0);
     push(&admin, "team/app", "main").await;
     push(&admin, "team/app", "v1").await;
+    token(&admin, "exporter", &["team/*:pull"]).await;
     for change in changes() {
         let name = change.command;
         declare(&admin, &change.before).await;

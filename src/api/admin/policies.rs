@@ -348,6 +348,10 @@ async fn preview(
     if changes.is_empty() {
         return Ok(None);
     }
+    if changes.keys.contains(&Key::Scanners) {
+        // Its warnings name accounts, which a prefix administrator may not list.
+        caller.require_global_admin("policy-set of scanners")?;
+    }
     let before = api.metadata.view().policy_set(prefix)?;
     describe_change(api, caller, prefix, &changes, before)
         .await
@@ -529,6 +533,7 @@ async fn change(
     }
     if let Some(deletions) = &mut response.deletions {
         deletions.items.clear();
+        deletions.kept.clear();
     }
     Ok(Json(response))
 }

@@ -85,6 +85,23 @@ pub struct DeletionPreview {
     pub first_run_at_ms: Option<u64>,
     /// The planned deletions. Listed only in previews.
     pub items: Vec<PlannedDeletion>,
+    /// The number of tags that are kept now, and have an expiry date.
+    #[serde(default)]
+    pub expiring_tags: usize,
+    /// Up to 1,000 of the tags that are kept now, earliest expiry first. Listed only in previews.
+    #[serde(default)]
+    pub kept: Vec<KeptTag>,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct KeptTag {
+    /// `REPOSITORY:TAG`.
+    pub reference: String,
+    /// The rule that keeps the tag.
+    pub rule: String,
+    /// Time until which the tag is kept, in milliseconds since the Unix epoch; null if it is kept for as long as the
+    /// rule matches.
+    pub until_ms: Option<u64>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]

@@ -6,17 +6,18 @@ use std::sync::Arc;
 use crate::api::admin::call::{Api, ApiError};
 use crate::api::admin::effects::idle_rules::IdleRules;
 use crate::api::admin::effects::transition::{Transition, examples};
-use crate::api::types::{DeletionPreview, PlannedDeletion};
+use crate::api::types::{DeletionPreview, KeptTag, PlannedDeletion};
 use crate::db::kv::paging::paged;
 use crate::jobs::retention::days;
-use crate::jobs::retention::plan::{Planner, Totals};
+use crate::jobs::retention::plan::{Plan, Planner, Totals};
 use crate::jobs::retention::untagged_period::{Clock, UntaggedPeriod};
-use crate::model::policy::{Keep, Key, Prefix, is_under};
+use crate::model::policy::{Keep, Key, Prefix, RetentionDecision, is_under};
 use crate::model::upstream::Upstream;
 use crate::util::clock::milliseconds;
 
 /// Immutability overrides `keep`, so it decides which tags expire too.
 const TAG_KEYS: &[Key] = &[Key::Keep, Key::Immutable];
+const MAX_KEPT_TAGS: usize = 1000;
 
 /// Returns what retention deletes after the edit of `keys` on `prefix`, or `None` if they concern no
 /// rule that deletes.
@@ -103,6 +104,7 @@ pub(super) async fn preview(
                 totals.add(&plan);
                 idle.add(&plan);
                 preview.total_tags += plan.tags.len();
+                add_kept_tags(&mut preview, &plan);
                 preview
                     .items
                     .extend(plan.tags_to_delete().map(|tag| PlannedDeletion {
@@ -128,6 +130,27 @@ pub(super) async fn preview(
     let (preview, more) = walk.await?;
     warnings.extend(more);
     Ok(preview)
+}
+
+/// Adds the tags that `plan` keeps to `preview`, which lists those that expire first.
+fn add_kept_tags(preview: &mut DeletionPreview, plan: &Plan) {
+    for tag in &plan.tags {
+        let (rule, until_ms) = match &tag.fate {
+            RetentionDecision::Stays(rule) => (rule, None),
+            RetentionDecision::StaysUntil(rule, until_ms) => (rule, Some(*until_ms)),
+            RetentionDecision::Goes => continue,
+        };
+        preview.expiring_tags += usize::from(until_ms.is_some());
+        preview.kept.push(KeptTag {
+            reference: format!("{}:{}", plan.repository, tag.tag),
+            rule: rule.clone(),
+            until_ms,
+        });
+    }
+    preview
+        .kept
+        .sort_by_key(|tag| tag.until_ms.unwrap_or(u64::MAX));
+    preview.kept.truncate(MAX_KEPT_TAGS);
 }
 
 /// Counts the manifests in the recycle bin that the first run with a shorter `bin` period deletes.

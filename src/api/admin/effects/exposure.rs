@@ -1,4 +1,4 @@
-//! The images whose pulls a change blocks.
+//! The images whose pulls a change blocks or allows.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -82,57 +82,75 @@ impl<'a> PullCheck<'a> {
         change: &Transition,
         repositories: &[RepositoryName],
     ) -> Result<Vec<String>, ApiError> {
-        let (mut blocked, mut unchecked, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
+        self.compare(&change.after, &change.before, repositories, "block")
+            .await
+    }
+
+    /// Warns about the tags in `repositories` that can be pulled after the change, but not before it.
+    pub async fn newly_allowed(
+        &mut self,
+        change: &Transition,
+        repositories: &[RepositoryName],
+    ) -> Result<Vec<String>, ApiError> {
+        self.compare(&change.before, &change.after, repositories, "unblock")
+            .await
+    }
+
+    /// Warns about the tags that `strict` denies and `lenient` admits. `verb` says what the change does to them.
+    async fn compare(
+        &mut self,
+        strict: &View,
+        lenient: &View,
+        repositories: &[RepositoryName],
+        verb: &str,
+    ) -> Result<Vec<String>, ApiError> {
+        let (mut denied, mut unchecked, mut warnings) = (Vec::new(), Vec::new(), Vec::new());
         for name in repositories {
-            if !change.after.checks_pulls(name)? {
+            if !strict.checks_pulls(name)? {
                 continue;
             }
             let deadline = *self
                 .deadline
                 .get_or_insert_with(|| Instant::now() + CHECK_TIMEOUT);
-            let check = timeout_at(deadline, Box::pin(self.check(change, name, &mut blocked)));
+            let check = timeout_at(
+                deadline,
+                Box::pin(self.check(strict, lenient, name, &mut denied)),
+            );
             if Instant::now() >= deadline || !matches!(check.await, Ok(Some(()))) {
                 unchecked.push(name.to_string());
             }
         }
-        if !blocked.is_empty() {
-            warnings.push(format!("the change blocks pulls of {}", examples(&blocked)));
+        if !denied.is_empty() {
+            warnings.push(format!("the change {verb}s pulls of {}", examples(&denied)));
         }
         if !unchecked.is_empty() {
             warnings.push(format!(
-                "the change may block pulls from {}, which could not be checked in full",
+                "the change may {verb} pulls from {}, which could not be checked in full",
                 examples(&unchecked)
             ));
         }
         Ok(warnings)
     }
 
-    /// Adds the newly blocked tags of one repository to `blocked`. Returns `None` if any is unknown.
+    /// Adds the tags of one repository that only `strict` denies to `denied`. Returns `None` if any is unknown.
     async fn check(
         &self,
-        change: &Transition,
+        strict: &View,
+        lenient: &View,
         name: &RepositoryName,
-        blocked: &mut Vec<String>,
+        denied: &mut Vec<String>,
     ) -> Option<()> {
         let registry = self.api.registry.as_ref()?;
         let repository = registry
             .authorize(&self.caller.principal, Action::Pull, name)
             .ok()?;
-        for tag in change.after.all_tags(name) {
+        for tag in strict.all_tags(name) {
             let (tag, record) = tag.ok()?;
             let digest = record.digest.parse().ok()?;
-            if repository
-                .denial_in(&change.after, &digest)
-                .await
-                .ok()?
-                .is_some()
-                && repository
-                    .denial_in(&change.before, &digest)
-                    .await
-                    .ok()?
-                    .is_none()
+            if repository.denial_in(strict, &digest).await.ok()?.is_some()
+                && repository.denial_in(lenient, &digest).await.ok()?.is_none()
             {
-                blocked.push(format!("{name}:{tag}"));
+                denied.push(format!("{name}:{tag}"));
             }
             // Most checks never wait, and the deadline must still apply.
             tokio::task::yield_now().await;

@@ -7,6 +7,7 @@ mod exposure;
 mod idle_rules;
 mod networks;
 mod policy_values;
+mod protections;
 mod report;
 mod tolerance;
 mod transition;

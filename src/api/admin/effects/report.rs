@@ -6,7 +6,9 @@ use std::sync::Arc;
 
 use crate::api::admin::call::{Api, ApiError, Caller};
 use crate::api::admin::effects::transition::Transition;
-use crate::api::admin::effects::{deletions, exposure, networks, policy_values, tolerance};
+use crate::api::admin::effects::{
+    deletions, exposure, networks, policy_values, protections, tolerance,
+};
 use crate::api::types::DeletionPreview;
 use crate::model::policy::Prefix;
 use crate::model::proto::state::v1 as pb;
@@ -53,6 +55,8 @@ impl Transition {
     ) -> Result<BTreeMap<Cause, Effects>, ApiError> {
         let (change, mut all) = (Arc::new(self), BTreeMap::<Cause, Effects>::new());
         let (now_ms, mut pulls) = (caller.now_ms(), exposure::PullCheck::new(api, caller));
+        // With a deadline of its own, so that it takes no time from the search for blocked pulls.
+        let mut allowed_pulls = exposure::PullCheck::new(api, caller);
         let has_arbiter = api.metadata.status().has_arbiter;
         for (name, keys) in &change.edits {
             let prefix: Prefix = name.parse().map_err(io::Error::other)?;
@@ -61,10 +65,18 @@ impl Transition {
                 let (prefix, keys) = &edit;
                 let mut warnings = policy_values::warnings(&shared.after, prefix, keys, now_ms)?;
                 warnings.extend(tolerance::warning(&shared, prefix, keys, has_arbiter)?);
+                warnings.extend(protections::warnings(&shared, prefix, now_ms)?);
                 Ok((warnings, shared.repositories(prefix, exposure::PULL_KEYS)?))
             });
             let (mut warnings, gated) = walk.await?;
             warnings.extend(pulls.newly_blocked(&change, &gated).await?);
+            let may_allow_pulls = protections::may_allow_pulls(
+                &change.before.policy(&prefix)?,
+                &change.after.policy(&prefix)?,
+            );
+            if may_allow_pulls {
+                warnings.extend(allowed_pulls.newly_allowed(&change, &gated).await?);
+            }
             let deletions = deletions::preview(api, &change, &prefix, keys, &mut warnings).await?;
             all.insert(
                 ("policies", name.clone()),
