@@ -11,8 +11,8 @@ use crate::api::endpoints::{
     ReplayWebhookEvent, TestWebhook,
 };
 use crate::api::types::{
-    Changed, RejectedEvents, Webhook, WebhookDelivery, WebhookReplay, WebhookRequest, Webhooks,
-    may_contain_token,
+    Changed, LastDelivery, RejectedEvents, Webhook, WebhookDelivery, WebhookReplay, WebhookRequest,
+    Webhooks, may_contain_token,
 };
 use crate::cli::accounts::path_segment;
 use crate::cli::connection::optional_secret;
@@ -270,19 +270,45 @@ fn render_rejected(name: &str, rejected: &RejectedEvents) -> String {
     format!("{table}redeliver an event: roadstead webhook replay {name} --event NUMBER\n")
 }
 
+/// Returns the webhook's state, which is `ok` only if the receiver has accepted the last event and
+/// has no rejected ones.
+fn state(list: &Webhooks, webhook: &Webhook) -> String {
+    // This includes events that the webhook's prefix and event types filter out.
+    let behind = list.next_event.saturating_sub(webhook.next_event);
+    if let Some(failure) = &webhook.trouble {
+        let tries = failure.tries;
+        return format!("failing (attempts: {tries}, pending events: up to {behind})");
+    }
+    if webhook.is_paused {
+        return format!("paused (pending events: up to {behind})");
+    }
+    let state = match &webhook.last_delivery {
+        _ if webhook.rejected_events > 0 => "events rejected",
+        Some(last) if last.is_accepted => "ok",
+        Some(_) => "last delivery failed",
+        None if list.records_deliveries => "none yet",
+        None => "no known failure",
+    };
+    state.to_owned()
+}
+
+fn describe_delivery(last: &LastDelivery) -> String {
+    let subject = match (&last.kind, &last.image) {
+        (Some(kind), Some(image)) => format!(" ({kind} {image})"),
+        _ => String::new(),
+    };
+    let result = match last.status {
+        Some(status) => format!("HTTP {status}"),
+        None => "no response".to_owned(),
+    };
+    let (event, at) = (last.event, output::time(last.at_ms));
+    format!("last delivery: event {event}{subject} at {at}: {result}")
+}
+
 fn render(list: &Webhooks) -> String {
     if list.webhooks.is_empty() {
         return "no webhooks are configured; see `roadstead webhook add --help`\n".to_owned();
     }
-    let state = |webhook: &Webhook| {
-        // This includes events that the webhook's prefix and event types filter out.
-        let behind = list.next_event.saturating_sub(webhook.next_event);
-        match webhook.trouble.as_ref().map(|failure| failure.tries) {
-            None if webhook.is_paused => format!("paused (pending events: up to {behind})"),
-            None => "ok".to_owned(),
-            Some(tries) => format!("failing (attempts: {tries}, pending events: up to {behind})"),
-        }
-    };
     let mut text = output::Columns::of(&list.webhooks)
         .column("NAME", |webhook| &webhook.name)
         .column("ENDPOINT", |webhook| {
@@ -299,9 +325,12 @@ fn render(list: &Webhooks) -> String {
             events => events.join(","),
         })
         .column("FORMAT", |webhook| &webhook.format)
-        .column("STATE", state)
+        .column("STATE", |webhook| state(list, webhook))
         .render();
     for webhook in &list.webhooks {
+        if let Some(last) = &webhook.last_delivery {
+            text.push_str(&format!("{}: {}\n", webhook.name, describe_delivery(last)));
+        }
         if let Some(trouble) = &webhook.trouble {
             let at = output::time(trouble.at_ms);
             text.push_str(&format!(
@@ -316,6 +345,11 @@ fn render(list: &Webhooks) -> String {
             ));
         }
     }
+    if !list.records_deliveries {
+        text.push_str(
+            "successful deliveries are not recorded until the cluster is upgraded and finalized\n",
+        );
+    }
     if list.first_event < list.next_event {
         let last = list.next_event - 1;
         text.push_str(&format!(
@@ -324,4 +358,66 @@ fn render(list: &Webhooks) -> String {
         ));
     }
     text
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{Value, json};
+
+    use super::*;
+
+    /// Returns a list with one webhook, in the form of release 0.8.0 plus `fields`.
+    fn list_with(fields: &Value) -> Webhooks {
+        let mut webhook = json!({
+            "name": "ci", "url": "https://a.example", "prefix": "*", "events": [], "format": "harbor",
+            "registry": "", "is_signed": false, "has_authorization": false, "has_ca": false,
+            "next_event": 2,
+        });
+        for (name, value) in fields.as_object().unwrap() {
+            webhook[name.as_str()] = value.clone();
+        }
+        let list = json!({"webhooks": [webhook], "first_event": 1, "next_event": 3});
+        serde_json::from_value(list).unwrap()
+    }
+
+    #[test]
+    fn only_an_accepted_delivery_without_rejected_events_is_ok() {
+        let last = |status: u32| {
+            json!({
+                "event": 1, "kind": "push", "image": "a:v1", "at_ms": 0, "status": status,
+                "is_accepted": status == 200,
+            })
+        };
+        let failure = json!({"answer": "HTTP 400", "tries": 3, "at_ms": 0});
+        for (fields, expected) in [
+            (json!({}), "none yet"),
+            (json!({"last_delivery": last(200)}), "ok"),
+            (json!({"last_delivery": last(400)}), "last delivery failed"),
+            (
+                json!({"last_delivery": last(200), "rejected_events": 1}),
+                "events rejected",
+            ),
+            (
+                json!({"last_delivery": last(400), "trouble": failure}),
+                "failing (attempts: 3, pending events: up to 1)",
+            ),
+        ] {
+            let mut list = list_with(&fields);
+            list.records_deliveries = true;
+            assert_eq!(state(&list, &list.webhooks[0]), expected, "{fields}");
+        }
+        let text = render(&list_with(&json!({"last_delivery": last(400)})));
+        assert!(
+            text.contains("ci: last delivery: event 1 (push a:v1) at "),
+            "{text}"
+        );
+        assert!(text.contains(": HTTP 400\n"), "{text}");
+    }
+
+    #[test]
+    fn deliveries_that_are_not_recorded_are_unknown() {
+        let text = render(&list_with(&json!({})));
+        assert!(text.contains("no known failure"), "{text}");
+        assert!(text.contains("are not recorded until"), "{text}");
+    }
 }

@@ -98,6 +98,7 @@ pub fn body(u: &mut Unstructured) -> Result<Body> {
             next: u.int_in_range(0..=9)?,
             again: u.arbitrary()?,
             trouble: None,
+            attempt: None,
             replay: u.int_in_range(0..=9)?,
         }),
         6 => Body::AnnounceWhole(pb::AnnounceWhole {

@@ -15,8 +15,8 @@ use crate::api::endpoints;
 use crate::api::types;
 use crate::api::types::WebhookSpec;
 use crate::api::types::{
-    Changed, RejectedEvent, RejectedEvents, WebhookDelivery, WebhookReplay, WebhookRequest,
-    WebhookTrouble, Webhooks, may_contain_token,
+    Changed, LastDelivery, RejectedEvent, RejectedEvents, WebhookDelivery, WebhookReplay,
+    WebhookRequest, WebhookTrouble, Webhooks, may_contain_token,
 };
 use crate::audit::Outcome;
 use crate::jobs::webhooks::{Endpoint, TEST_EVENT, clear_rejection};
@@ -26,6 +26,7 @@ use crate::model::proto::state::v1::command::Body as Command;
 use crate::model::webhook::{RequestBody, Webhook};
 use crate::state::View;
 use crate::state::machine::members::lineage::is_webhook_paused;
+use crate::state::machine::version::VERSION_WITH_DELIVERY_ATTEMPTS;
 
 const HINT: &str = "see `roadstead webhook add --help` for the available settings";
 
@@ -43,9 +44,29 @@ pub fn routes() -> Vec<Route> {
     ]
 }
 
+fn describe_attempt(view: &View, attempt: pb::DeliveryAttempt) -> io::Result<LastDelivery> {
+    let event = view.event(attempt.event)?;
+    let image = event.as_ref().map(|event| match event.tag.as_str() {
+        "" => format!("{}@{}", event.repository, event.digest),
+        tag => format!("{}:{tag}", event.repository),
+    });
+    Ok(LastDelivery {
+        event: attempt.event,
+        kind: event.map(|event| event.kind),
+        image,
+        at_ms: attempt.at_ms,
+        status: Some(attempt.status).filter(|status| *status != 0),
+        is_accepted: (200..300).contains(&attempt.status),
+    })
+}
+
 fn describe_webhook(view: &View, webhook: Webhook) -> io::Result<types::Webhook> {
     let settings = webhook.settings;
+    let last_delivery = settings
+        .last_attempt
+        .map(|attempt| describe_attempt(view, attempt));
     Ok(types::Webhook {
+        last_delivery: last_delivery.transpose()?,
         rejected_events: view.rejected_events(&webhook.name)?.len(),
         is_paused: is_webhook_paused(&settings),
         name: webhook.name,
@@ -100,6 +121,7 @@ async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Webhooks> {
         webhooks: webhooks.collect::<io::Result<_>>()?,
         first_event: stored_events.start,
         next_event: stored_events.end,
+        records_deliveries: view.supports(VERSION_WITH_DELIVERY_ATTEMPTS)?,
     }))
 }
 
@@ -160,8 +182,7 @@ async fn replay(
         name: name.clone(),
         next: replay.from,
         again: true,
-        trouble: None,
-        replay: 0,
+        ..pb::NoteDelivery::default()
     });
     let detail = format!("from event {}", replay.from);
     let index = caller

@@ -14,6 +14,9 @@ pub struct Webhooks {
     pub first_event: u64,
     /// Sequence number that the next event will have.
     pub next_event: u64,
+    /// Whether `last_delivery` is recorded. It is not until the cluster has been upgraded and finalized.
+    #[serde(default)]
+    pub records_deliveries: bool,
 }
 
 /// Response of `GET /api/v1/webhooks/{name}`. Secrets are never returned.
@@ -43,6 +46,24 @@ pub struct Webhook {
     /// Number of recorded events that the receiver rejected.
     #[serde(default)]
     pub rejected_events: usize,
+    /// The last automatic delivery attempt; null if none was recorded since the webhook was last changed.
+    pub last_delivery: Option<LastDelivery>,
+}
+
+/// An attempt to deliver an event, and its result.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct LastDelivery {
+    /// Sequence number of the event.
+    pub event: u64,
+    /// Event type; null if the event has expired.
+    pub kind: Option<String>,
+    /// The event's image, as `REPOSITORY:TAG` or `REPOSITORY@DIGEST`; null if the event has expired.
+    pub image: Option<String>,
+    /// Time of the attempt, in milliseconds since the Unix epoch.
+    pub at_ms: u64,
+    /// HTTP status of the receiver's response, or null if there was no response.
+    pub status: Option<u32>,
+    pub is_accepted: bool,
 }
 
 /// The last delivery failure. Delivery is retried automatically.

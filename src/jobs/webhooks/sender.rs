@@ -22,10 +22,11 @@ use tokio_util::sync::DropGuard;
 use crate::cluster::scheduler::submit;
 use crate::consensus;
 use crate::consensus::Metadata;
-use crate::jobs::webhooks::endpoint::Endpoint;
+use crate::jobs::webhooks::endpoint::{Attempt, Endpoint};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body;
 use crate::model::webhook::{RequestBody, Webhook};
+use crate::state::machine::version::VERSION_WITH_DELIVERY_ATTEMPTS;
 use crate::util::backoff::Backoff;
 use crate::util::loops::Loop;
 use crate::util::tasks::Tasks;
@@ -62,6 +63,7 @@ pub(super) fn spawn(metadata: &Metadata, tasks: &Tasks, webhook: Webhook) -> Dro
                 progress: Progress {
                     next: webhook.settings.next,
                     failure: webhook.settings.trouble.clone(),
+                    attempt: None,
                 },
                 updates,
                 later: LaterEvents::default(),
@@ -82,6 +84,8 @@ struct Progress {
     next: u64,
     /// The failures of event `next`.
     failure: Option<pb::Trouble>,
+    /// This sender's last attempt.
+    attempt: Option<pb::DeliveryAttempt>,
 }
 
 /// The events after the current one that the receiver has also rejected.
@@ -189,8 +193,8 @@ impl Sender<'_> {
         if !self.may_send(number).await? {
             return Ok(STATE_RETRY_DELAY);
         }
-        let name = &self.webhook.name;
         let attempt = self.endpoint.post(number, payload).await;
+        self.note_attempt(number, &attempt);
         let Some(error) = attempt.error() else {
             self.advance_past(number).await;
             return Ok(Duration::ZERO);
@@ -205,7 +209,7 @@ impl Sender<'_> {
         };
         self.progress.failure = Some(failure.clone());
         tracing::warn!(
-            webhook = name,
+            webhook = self.webhook.name,
             event = number,
             error = attempt.summary(),
             tries = failure.tries,
@@ -234,6 +238,7 @@ impl Sender<'_> {
             }
             let attempt = self.endpoint.post(later, &payload).await;
             let Some(answer) = attempt.error() else {
+                self.note_attempt(later, &attempt);
                 self.skip(number, failure).await;
                 for (skipped, failure) in std::mem::take(&mut self.later.rejected) {
                     self.skip(skipped, failure).await;
@@ -280,11 +285,19 @@ impl Sender<'_> {
         }
     }
 
+    /// Adds the attempt to the next update of the progress.
+    fn note_attempt(&mut self, event: u64, attempt: &Attempt) {
+        let status = attempt.status.as_ref();
+        self.progress.attempt = Some(pb::DeliveryAttempt {
+            event,
+            at_ms: self.metadata.wall_ms(),
+            status: status.map_or(0, |status| status.as_u16().into()),
+        });
+    }
+
     fn move_to(&mut self, next: u64) {
-        self.progress = Progress {
-            next,
-            failure: None,
-        };
+        self.progress.next = next;
+        self.progress.failure = None;
         self.later = LaterEvents::default();
     }
 
@@ -335,12 +348,15 @@ async fn record_progress(
 ) {
     let name = &webhook.name;
     while latest.changed().await.is_ok() {
-        let Progress { next, failure } = latest.borrow_and_update().clone();
+        let progress = latest.borrow_and_update().clone();
+        let is_supported = metadata.view().supports(VERSION_WITH_DELIVERY_ATTEMPTS);
+        let records_attempts = is_supported.unwrap_or(false);
         let command = Body::NoteDelivery(pb::NoteDelivery {
             name: name.clone(),
-            next,
+            next: progress.next,
             again: false,
-            trouble: failure,
+            trouble: progress.failure,
+            attempt: progress.attempt.filter(|_| records_attempts),
             replay: webhook.settings.replay,
         });
         if let Err(error) = submit(metadata, command).await {

@@ -120,6 +120,9 @@ pub(crate) const VERSION_WITH_RETAGS: u32 = 19;
 /// receiver of a webhook can request a tag that a fresh node still lacks.
 pub(crate) const VERSION_WITH_VISIBLE_EVENTS: u32 = 19;
 
+/// Records the last delivery attempt of each webhook.
+pub(crate) const VERSION_WITH_DELIVERY_ATTEMPTS: u32 = 19;
+
 /// Every command is protobuf. Before, some are [JSON](crate::state::machine::json_commands).
 pub(crate) const VERSION_WITH_PROTOBUF_COMMANDS: u32 = 19;
 
@@ -190,6 +193,7 @@ pub fn of_command(body: &Body) -> u32 {
         body if sets_groups_separator(body) => VERSION_WITH_SAFE_DEFAULTS,
         body if sets_all_copies(body) => VERSION_WITH_SAFE_DEFAULTS,
         Body::RecordFailureDomain(_) => VERSION_WITH_SAFE_DEFAULTS,
+        Body::NoteDelivery(note) if note.attempt.is_some() => VERSION_WITH_DELIVERY_ATTEMPTS,
         Body::NoteSighting(_) => VERSION_WITH_SAFE_DEFAULTS,
         Body::RecordDrillAttempt(_) | Body::ScheduleDrills(_) => VERSION_WITH_SAFE_DEFAULTS,
         Body::PutUpstream(put) if has_default_login(put) => VERSION_WITH_SAFE_DEFAULTS,

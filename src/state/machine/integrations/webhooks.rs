@@ -60,6 +60,8 @@ impl Apply<'_> {
             next,
             replay,
             trouble: None,
+            // An earlier delivery does not show that the new settings work.
+            last_attempt: None,
             index: self.index,
             ..new.settings
         };
@@ -106,6 +108,7 @@ impl Apply<'_> {
             return Ok(DONE);
         }
         record.next = record.next.max(command.next.min(range.next));
+        record.last_attempt = command.attempt.or(record.last_attempt);
         record.trouble.clone_from(&command.trouble);
         if let Some(last_error) = &mut record.trouble {
             last_error.answer = truncated(&last_error.answer);

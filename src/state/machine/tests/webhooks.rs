@@ -36,8 +36,7 @@ fn set_position(name: &str, next: u64, is_replay: bool) -> Body {
         name: name.to_owned(),
         next,
         again: is_replay,
-        trouble: None,
-        replay: 0,
+        ..Default::default()
     })
 }
 
@@ -197,6 +196,31 @@ fn delivery_position_rewinds_only_on_replay() {
         new.settings.next, 4,
         "a new webhook receives only future events"
     );
+}
+
+#[test]
+fn the_last_attempt_is_kept_until_the_webhook_is_updated() {
+    use crate::state::machine::version::{VERSION_WITH_DELIVERY_ATTEMPTS, of_command};
+
+    let mut replica = with_events(VERSION_WITH_DELIVERY_ATTEMPTS, 2);
+    assert_eq!(settings(&replica, "ci").last_attempt, None);
+    let attempt = Some(pb::DeliveryAttempt {
+        event: 1,
+        at_ms: 5,
+        status: 204,
+    });
+    let delivered = Body::NoteDelivery(pb::NoteDelivery {
+        name: "ci".to_owned(),
+        next: 2,
+        attempt,
+        ..Default::default()
+    });
+    assert_eq!(of_command(&delivered), VERSION_WITH_DELIVERY_ATTEMPTS);
+    replica.propose(1, delivered);
+    replica.propose(1, set_position("ci", 1, true));
+    assert_eq!(settings(&replica, "ci").last_attempt, attempt);
+    replica.propose(1, webhook("ci"));
+    assert_eq!(settings(&replica, "ci").last_attempt, None);
 }
 
 #[test]
