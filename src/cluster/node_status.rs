@@ -47,6 +47,7 @@ pub fn node_status(
         // Read after `moving`, so that a move that has just finished does not look canceled.
         status.blobs_on_disk = Some(registry.storage().has_blobs_on_disk());
         status.upstream_troubles = registry.upstream_cache().last_errors();
+        status.upstream_errors = registry.upstream_cache().errors_by_name();
         // Identifies the bucket by the ID of the node that owns it. 0 means no bucket.
         status.store = registry.storage().bucket_owner().map_or(0, |node| node.0);
         status.object_storage = registry.storage().own_status();

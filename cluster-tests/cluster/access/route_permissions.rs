@@ -371,6 +371,7 @@ all    DELETE /groups/{name}                         /groups/made
 all    PUT    /upstreams/{name}                      /upstreams/hub
 all    GET    /upstreams
 all    GET    /upstreams/{name}                      /upstreams/hub
+all    GET    /upstreams/{name}/removal              /upstreams/hub/removal
 all    POST   /upstreams/{name}/test                 /upstreams/hub/test
 all    DELETE /upstreams/{name}                      /upstreams/hub
 all    PUT    /providers/{name}                      /providers/corp

@@ -3,22 +3,26 @@
 //! An upstream's images are cached under a local repository prefix. Its `pins` are tags that stay
 //! fully cached, and an `open` upstream also accepts pushes under that prefix.
 
+use std::collections::BTreeMap;
+
 use axum::Json;
 use axum::extract::{Path, State};
 
 use crate::api::admin::call::{
-    Api, ApiError, ApiResult, Body, Caller, QueryParams, Route, parse_query, route,
+    Api, ApiError, ApiResult, Body, Caller, QueryParams, Route, data_nodes, node_statuses,
+    parse_query, route,
 };
 use crate::api::admin::configuration::{Edit, respond};
 use crate::api::admin::upstream_pins;
 use crate::api::endpoints;
 use crate::api::types;
 use crate::api::types::{
-    Allowance, UpstreamPin, UpstreamRemoved, UpstreamRequest, UpstreamTest, UpstreamTestQuery,
-    Upstreams,
+    Allowance, UpstreamErrors, UpstreamPin, UpstreamRemoved, UpstreamRequest, UpstreamTest,
+    UpstreamTestQuery, Upstreams,
 };
 use crate::api::types::{UpstreamSpec, WithEffects};
 use crate::model::oci::ImageName;
+use crate::model::proto::peer::v1::NodeStatusResponse;
 use crate::model::proto::state::v1 as pb;
 use crate::model::upstream::{EcrApi, RemoteName, StepResult, Upstream, parse_address};
 use crate::transfer::reference::{parse_runtime_reference, split_host};
@@ -34,6 +38,7 @@ pub fn routes() -> Vec<Route> {
         route::<endpoints::PutUpstream, _>(set)
             .adds("upstream", |view, name| Ok(view.upstream(name)?.is_some())),
         route::<endpoints::DeleteUpstream, _>(remove),
+        route::<endpoints::PreviewUpstreamRemoval, _>(preview_removal),
         route::<endpoints::TestUpstream, _>(test),
     ]
 }
@@ -103,12 +108,34 @@ fn describe_upstream(api: &Api, upstream: Upstream) -> std::io::Result<types::Up
     })
 }
 
+/// Returns the errors in a node's status by upstream name, unless it has errors without names, as
+/// release 0.8.0 reports them.
+fn named_errors(status: &NodeStatusResponse) -> Option<BTreeMap<String, String>> {
+    let is_known = !status.upstream_errors.is_empty() || status.upstream_troubles.is_empty();
+    is_known.then(|| status.upstream_errors.clone())
+}
+
+async fn errors_by_region(api: &Api) -> Result<Vec<UpstreamErrors>, ApiError> {
+    let nodes = data_nodes(api, None)?;
+    let ids = Vec::from_iter(nodes.iter().map(|node| node.id));
+    let statuses = node_statuses(api, &ids).await?;
+    let regions = nodes.iter().map(|node| UpstreamErrors {
+        region: node.region.to_string(),
+        errors: statuses.get(&node.id).and_then(named_errors),
+    });
+    Ok(regions.collect())
+}
+
 async fn list(State(api): State<Api>) -> ApiResult<Upstreams> {
     let stored = api.metadata.view().upstreams()?.into_iter();
-    let upstreams = stored
+    let upstreams: Vec<types::Upstream> = stored
         .map(|upstream| describe_upstream(&api, upstream))
         .collect::<Result<_, _>>()?;
-    Ok(Json(Upstreams { upstreams }))
+    let regions = match upstreams.is_empty() {
+        true => Vec::new(),
+        false => errors_by_region(&api).await?,
+    };
+    Ok(Json(Upstreams { upstreams, regions }))
 }
 
 async fn show(State(api): State<Api>, Path(name): Path<String>) -> ApiResult<types::Upstream> {
@@ -234,6 +261,17 @@ async fn remove(
     respond(UpstreamRemoved { name, prefix }, effects)
 }
 
+async fn preview_removal(
+    State(api): State<Api>,
+    caller: Caller,
+    Path(name): Path<String>,
+) -> ApiResult<WithEffects<UpstreamRemoved>> {
+    let prefix = find(&api, &name)?.prefix;
+    let edit = Edit::<UpstreamSpec>::open(&api, &caller, &name, None)?;
+    let effects = edit.preview_removal(&api, &caller).await?;
+    respond(UpstreamRemoved { name, prefix }, effects)
+}
+
 /// Parses the image of a test: a name with the upstream's prefix, or a reference with its host.
 fn image_to_test(upstream: &Upstream, text: &str) -> Result<ImageName, ApiError> {
     let local = parse_runtime_reference(text).and_then(|(host, image)| {
@@ -297,6 +335,16 @@ mod tests {
             apply_request(edit, serde_json::from_value(request.clone()).unwrap())
         });
         updated.map(|it| it.record)
+    }
+
+    #[test]
+    fn errors_without_upstream_names_are_unknown() {
+        let mut status = NodeStatusResponse::default();
+        assert_eq!(named_errors(&status), Some(BTreeMap::new()));
+        status.upstream_troubles = vec!["timeout".to_owned()];
+        assert_eq!(named_errors(&status), None);
+        status.upstream_errors = BTreeMap::from([("hub".to_owned(), "timeout".to_owned())]);
+        assert_eq!(named_errors(&status).unwrap()["hub"], "timeout");
     }
 
     #[test]

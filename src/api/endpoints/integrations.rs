@@ -40,6 +40,12 @@ endpoints! {
         response: WithEffects<UpstreamRemoved>,
         errors: [409],
     }
+    PreviewUpstreamRemoval: GET "/api/v1/upstreams/{name}/removal" {
+        summary: "Preview the removal of an upstream registry",
+        access: Access::GlobalAdmin("upstream-show"),
+        path: { name: UPSTREAM },
+        response: WithEffects<UpstreamRemoved>,
+    }
     TestUpstream: POST "/api/v1/upstreams/{name}/test" {
         summary: "Test a pull from an upstream registry",
         access: Access::GlobalAdmin("upstream-test"),

@@ -1,5 +1,7 @@
 //! API types for the upstream registries of the pull-through cache.
 
+use std::collections::BTreeMap;
+
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
@@ -14,6 +16,18 @@ use crate::model::upstream::TestStep;
 #[derive(Debug, Serialize, Deserialize, JsonSchema)]
 pub(crate) struct Upstreams {
     pub upstreams: Vec<Upstream>,
+    /// The errors in each region that stores blobs. Empty if there are no upstreams.
+    #[serde(default)]
+    pub regions: Vec<UpstreamErrors>,
+}
+
+/// The upstreams that are failing in one region.
+#[derive(Debug, Serialize, Deserialize, JsonSchema)]
+pub(crate) struct UpstreamErrors {
+    pub region: String,
+    /// The recent error of each failing upstream, by its name. Null if the region did not respond, or runs an earlier
+    /// release that does not name the failing upstream.
+    pub errors: Option<BTreeMap<String, String>>,
 }
 
 /// An upstream registry of the pull-through cache. Response of `GET /api/v1/upstreams/{name}`.
@@ -202,7 +216,7 @@ pub(crate) struct UpstreamTest {
     pub steps: Vec<TestStep>,
 }
 
-/// Response of `DELETE /api/v1/upstreams/{name}`.
+/// Response of `DELETE /api/v1/upstreams/{name}` and of its preview.
 #[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
 pub struct UpstreamRemoved {
     pub name: String,

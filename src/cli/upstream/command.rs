@@ -16,7 +16,7 @@ use crate::cli::connection::{Connection, RemoteRegistryArgs};
 use crate::cli::output;
 use crate::cli::output::Format;
 use crate::cli::upstream::client_config::{MirrorClient, nearest_first};
-use crate::cli::upstream::table::{render, render_added, render_test};
+use crate::cli::upstream::table::{render, render_added, render_list, render_test};
 use crate::client::{Client, Failure};
 use crate::util::request_failure::INVALID_CERTIFICATE_TEXT;
 
@@ -327,7 +327,9 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
             ];
             format.note_replaced(&old, &changed, &settings);
             warn_about_allow(&changed);
-            format.show(&changed, |changed| render(std::slice::from_ref(changed)))
+            format.show(&changed, |changed| {
+                render(std::slice::from_ref(changed), &[])
+            })
         }
         Command::List => {
             let upstreams = client.send(ListUpstreams {}).await?;
@@ -336,7 +338,7 @@ pub async fn run(command: Command, connection: Connection, format: Format) -> Re
                     [] => "no upstreams are configured; to add one: roadstead upstream add hub \
                            docker.io\n"
                         .to_owned(),
-                    upstreams => render(upstreams),
+                    all => render_list(all, &upstreams.regions),
                 }
             })
         }

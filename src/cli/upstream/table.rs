@@ -5,7 +5,9 @@
 //! A pin exempts an image from eviction. An `Allowance` is a region's rate limit at the upstream,
 //! with `left` of `most` pulls remaining, and `trouble` is the last error.
 
-use crate::api::types::{Allowance, Upstream, UpstreamTest};
+use std::collections::BTreeMap;
+
+use crate::api::types::{Allowance, Upstream, UpstreamErrors, UpstreamTest};
 use crate::cli::output;
 use crate::model::upstream::StepResult;
 
@@ -95,8 +97,41 @@ fn list_or_all(items: &[String]) -> String {
     }
 }
 
+/// Formats each error of the upstream with the regions that have it. Without `regions`, only the
+/// error of the responding region is known.
+fn last_errors(upstream: &Upstream, regions: &[UpstreamErrors]) -> Option<String> {
+    if regions.is_empty() {
+        return upstream.trouble.clone();
+    }
+    let mut regions_by_error = BTreeMap::<&str, Vec<&str>>::new();
+    for UpstreamErrors { region, errors } in regions {
+        if let Some(error) = errors
+            .as_ref()
+            .and_then(|errors| errors.get(&upstream.name))
+        {
+            regions_by_error
+                .entry(error.as_str())
+                .or_default()
+                .push(region.as_str());
+        }
+    }
+    let errors = regions_by_error.iter();
+    let errors =
+        Vec::from_iter(errors.map(|(error, names)| format!("{}: {error}", names.join(", "))));
+    (!errors.is_empty()).then(|| errors.join("; "))
+}
+
+/// Like [`render`], and says if the server has reported only its own errors.
+pub(super) fn render_list(upstreams: &[Upstream], regions: &[UpstreamErrors]) -> String {
+    let mut text = render(upstreams, regions);
+    if regions.is_empty() {
+        text += "LAST ERROR covers only the responding region, which runs an earlier release\n";
+    }
+    text
+}
+
 /// Formats the table of upstreams, followed by a table of their pinned images.
-pub(super) fn render(upstreams: &[Upstream]) -> String {
+pub(super) fn render(upstreams: &[Upstream], regions: &[UpstreamErrors]) -> String {
     let user = |upstream: &Upstream| match (upstream.ecr, upstream.user.as_deref()) {
         _ if upstream.acr => "node identity (ACR)".to_owned(),
         (true, key) => format!("{} (ECR)", key.unwrap_or("node identity")),
@@ -110,8 +145,15 @@ pub(super) fn render(upstreams: &[Upstream]) -> String {
         .column("ALLOWED", |upstream| list_or_all(&upstream.allow))
         .column("CACHE LIMITS", cache_limits)
         .column("PULLS LEFT", |upstream| pulls_left(&upstream.allowances))
-        .optional("LAST ERROR", |upstream| upstream.trouble.as_ref())
+        .optional("LAST ERROR", |upstream| last_errors(upstream, regions))
         .render();
+    for unknown in regions.iter().filter(|region| region.errors.is_none()) {
+        text += &format!(
+            "the errors of region {} are unknown, because it did not respond or runs an earlier \
+             release; see `roadstead status`\n",
+            unknown.region
+        );
+    }
     for it in upstreams.iter().filter(|it| it.running.cache_running) {
         text += &format!(
             "{} caches running images for {}\n",
@@ -146,9 +188,8 @@ mod tests {
     use super::*;
     use crate::api::types::UpstreamPin;
 
-    #[test]
-    fn renders_limits_and_pins() {
-        let hub = Upstream {
+    fn hub() -> Upstream {
+        Upstream {
             name: "hub".to_owned(),
             registry: "docker.io".to_owned(),
             address: "https://registry-1.docker.io".to_owned(),
@@ -180,8 +221,34 @@ mod tests {
             running: Default::default(),
             token_hosts: Vec::new(),
             acr: false,
-        };
-        let text = render(std::slice::from_ref(&hub));
+        }
+    }
+
+    #[test]
+    fn renders_the_errors_of_all_regions() {
+        let regions = serde_json::json!([
+            {"region": "r1", "errors": {"other": "refused"}},
+            {"region": "r2", "errors": {"hub": "timeout"}},
+            {"region": "r3", "errors": {"hub": "timeout"}},
+            {"region": "r4", "errors": null},
+        ]);
+        let regions: Vec<UpstreamErrors> = serde_json::from_value(regions).unwrap();
+        let text = render(&[hub()], &regions);
+        assert!(
+            text.contains("r2, r3: timeout") && !text.contains("refused"),
+            "{text}"
+        );
+        assert!(
+            text.contains("the errors of region r4 are unknown"),
+            "{text}"
+        );
+        assert!(render_list(&[hub()], &[]).contains("only the responding region"));
+    }
+
+    #[test]
+    fn renders_limits_and_pins() {
+        let hub = hub();
+        let text = render(std::slice::from_ref(&hub), &[]);
         let row = text.lines().nth(1).unwrap();
         let words: Vec<&str> = row.split_whitespace().collect();
         let expected = "hub docker.io hub/ - library/* 30 d, 500 GiB eu: 76 of 100 -";

@@ -1,5 +1,6 @@
 //! The [`UpstreamCache`] type, and its queries about configured upstreams and their health.
 
+use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex};
 
 use tokio::time::Instant;
@@ -90,6 +91,12 @@ impl UpstreamCache {
         let remote = self.client_for(upstream);
         let error = remote.map_or_else(Some, |remote| remote.last_error());
         error.map(|error| error.to_string())
+    }
+
+    /// Returns the last error of every failing upstream, by its name.
+    pub fn errors_by_name(&self) -> BTreeMap<String, String> {
+        let entry = |upstream: &Upstream| Some((upstream.name.clone(), self.last_error(upstream)?));
+        self.list().iter().filter_map(entry).collect()
     }
 
     /// Returns the last error of every failing upstream, with its effect on pushes.

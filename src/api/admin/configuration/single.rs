@@ -106,11 +106,27 @@ impl<K: Kind + Default + Send + 'static> Edit<K> {
         checked.await?.map_err(|error| error.into_response(hint))
     }
 
+    /// Returns the steps that delete the object, which must exist.
+    fn removal(self) -> io::Result<Vec<Step>> {
+        let old = self.old.ok_or(io::Error::from(io::ErrorKind::NotFound))?;
+        K::remove(&self.context, self.name, &old)
+    }
+
+    /// Returns the effects that [`Edit::remove`] would have.
+    pub async fn preview_removal(
+        self,
+        api: &Api,
+        caller: &Caller,
+    ) -> Result<Vec<String>, ApiError> {
+        let steps = self.removal()?;
+        effects_of(api, caller, &steps).await
+    }
+
     /// Deletes the object, which must exist.
     pub async fn remove(self, api: &Api, caller: &Caller) -> Result<Committed, ApiError> {
-        let old = self.old.ok_or(io::Error::from(io::ErrorKind::NotFound))?;
-        let steps = K::remove(&self.context, self.name.clone(), &old)?;
-        commit(api, caller, [K::AUDIT_ACTIONS[2], &self.name, ""], steps).await
+        let name = self.name.clone();
+        let steps = self.removal()?;
+        commit(api, caller, [K::AUDIT_ACTIONS[2], &name, ""], steps).await
     }
 }
 
@@ -133,18 +149,23 @@ pub fn respond<T>(value: T, effects: Vec<String>) -> ApiResult<WithEffects<T>> {
     Ok(Json(WithEffects { value, effects }))
 }
 
+/// Returns the effects of `steps`, or none if they are refused, which their commands report.
+async fn effects_of(api: &Api, caller: &Caller, steps: &[Step]) -> Result<Vec<String>, ApiError> {
+    let Ok(change) = Transition::of_steps(api, caller, steps).await? else {
+        return Ok(Vec::new());
+    };
+    let effects = change.effects(api, caller).await?.into_values();
+    Ok(effects.flat_map(|effects| effects.warnings).collect())
+}
+
 async fn commit(
     api: &Api,
     caller: &Caller,
     [action, name, detail]: [&str; 3],
     steps: Vec<Step>,
 ) -> Result<Committed, ApiError> {
-    let (mut index, mut warnings) = (0, Vec::new());
-    // The commands report a refusal themselves.
-    if let Ok(change) = Transition::of_steps(api, caller, &steps).await? {
-        let effects = change.effects(api, caller).await?;
-        warnings.extend(effects.into_values().flat_map(|effects| effects.warnings));
-    }
+    let warnings = effects_of(api, caller, &steps).await?;
+    let mut index = 0;
     for step in steps {
         // Only a scanner has steps for an account.
         let (action, target, detail) = match &step {
