@@ -248,6 +248,7 @@ login  GET    /names
 login  GET    /openapi.json
 pull   GET    /images/{*image}                       /images/acme/app:v1
 pull   GET    /contents/{*image}                     /contents/acme/app:v1
+pull   GET    /comparison/{*image}                   /comparison/acme/app:v1
 pull   GET    /repositories/{*name}                  /repositories/acme/app
 push   POST   /pins
 push   POST   /copy

@@ -64,6 +64,7 @@ pub(super) fn all_routes() -> Vec<Route> {
         status::routes(),
         images::recycle_bin::routes(),
         images::blocks::routes(),
+        images::comparison::routes(),
         images::contents::routes(),
         images::copy::routes(),
         images::deletions::routes(),

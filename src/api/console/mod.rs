@@ -35,7 +35,7 @@ const FILES: &[(&str, &[u8])] = &files! {
     "badges.js" "deletion.js" "helm.js" "pager.js" "promote.js" "tags.js"
     "attention.js" "password.js" "permissions.js" "retention.js"
     "attachments.js" "findings.js" "holds.js" "impact.js" "in-use.js" "networks.js" "policy-value.js" "replication.js" "search.js"
-    "blocks.js" "menu.js" "outlook.js" "pulls.js"
+    "blocks.js" "comparison.js" "pins.js" "pull-command.js" "menu.js" "outlook.js" "pulls.js"
     "health.js" "levels.js" "map-layout.js" "region-links.js" "region-state.js" "symbols.js"
     "address.js" "dialog.js"
     "add-region.js" "region.js" "region-actions.js" "region-figures.js" "tolerance.js"

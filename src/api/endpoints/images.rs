@@ -5,9 +5,9 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::endpoints::parameters::{image, parameter, repository};
 use crate::api::types::{
-    BlockChange, BlockPreview, Blocks, Contents, CopiedImage, CopyImage, ImageVerdicts, Images,
-    NameLookup, NewBlock, Pin, Pinned, Pulls, Repositories, RepositoryShown, SearchResults,
-    TagOrder, Where, WithEffects, WithUsers,
+    BlockChange, BlockPreview, Blocks, Contents, CopiedImage, CopyImage, ImageComparison,
+    ImageVerdicts, Images, NameLookup, NewBlock, Pin, Pinned, Pulls, Repositories, RepositoryShown,
+    SearchResults, TagOrder, Where, WithEffects, WithUsers,
 };
 use crate::model::endpoint::{Access, Parameter, endpoints};
 
@@ -55,6 +55,14 @@ endpoints! {
         access: Access::Pull("image-contents"),
         path: { image: IMAGE },
         response: Contents,
+    }
+    CompareImages: GET "/api/v1/comparison/{*image}" {
+        summary: "Compare an image with another one, for each platform",
+        access: Access::Pull("image-contents"),
+        path: { image: IMAGE },
+        query: ComparisonQuery,
+        response: ImageComparison,
+        errors: [422],
     }
     GetFindings: GET "/api/v1/findings/{*image}" {
         summary: "Get an image's scan results and signers",
@@ -111,7 +119,7 @@ endpoints! {
         access: Access::GlobalAdmin("image-block"),
         path: { image: BLOCKED },
         body: NewBlock,
-        response: BlockChange,
+        response: WithEffects<BlockChange>,
         errors: [404, 409, 503],
     }
     UnblockImage: DELETE "/api/v1/blocks/{*image}" {
@@ -207,4 +215,13 @@ pub struct PullsQuery {
     pub since: Option<String>,
     /// `true` to add up all days and accounts
     pub totals: Option<bool>,
+    /// `true` to include the image's pulls from every repository that the caller administers
+    pub all_repositories: Option<bool>,
+}
+
+#[derive(Default, Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub struct ComparisonQuery {
+    /// Digest of the other image, in the same repository. Without it, every platform counts as added
+    pub previous: Option<String>,
 }

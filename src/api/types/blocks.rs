@@ -12,8 +12,8 @@ pub(crate) struct NewBlock {
     pub reason: String,
 }
 
-#[derive(Serialize, Deserialize, JsonSchema)]
-pub(crate) struct Block {
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+pub struct Block {
     pub digest: String,
     pub reason: String,
     pub by: String,

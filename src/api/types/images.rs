@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use schemars::JsonSchema;
 use serde::{Deserialize, Serialize};
 
+use crate::api::types::blocks::Block;
 use crate::api::types::scanners::PullDecision;
 pub(crate) use crate::model::untagged::{UntaggedManifest, UntaggedManifests};
 
@@ -88,6 +89,9 @@ pub struct Contents {
     pub pulled_at_ms: Option<u64>,
     #[serde(default)]
     pub badges: Option<Badges>,
+    /// The blocks that cover the image or one of its platforms. Null unless the caller has `*:admin`.
+    #[serde(default)]
+    pub blocks: Option<Vec<Block>>,
     #[serde(default)]
     pub allowed: AllowedActions,
     pub staleness_ms: Option<u64>,

@@ -6,6 +6,7 @@
 mod accounts;
 mod backups;
 mod blocks;
+mod comparison;
 mod configuration;
 mod copies;
 mod deletions;
@@ -37,6 +38,7 @@ mod webhooks;
 pub(crate) use accounts::*;
 pub(crate) use backups::*;
 pub(crate) use blocks::*;
+pub(crate) use comparison::*;
 pub(crate) use configuration::*;
 pub(crate) use copies::*;
 pub(crate) use deletions::*;

@@ -128,7 +128,7 @@ async fn place(client: &Client, digest: &str, reason: &str) -> Result<BlockChang
             (Err(failure), [first, _, ..]) if !failure.is_refused() => {
                 remaining = remaining.filter_servers(|server| server != first)
             }
-            (result, _) => return result,
+            (result, _) => return result.map(|change| change.value),
         }
     }
 }

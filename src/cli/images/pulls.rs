@@ -24,7 +24,7 @@ pub async fn run(client: &Client, args: &PullsArgs, format: Format) -> Result<()
         image: args.reference.clone(),
         query: PullsQuery {
             since: Some(format!("{}s", args.since.as_secs())),
-            totals: None,
+            ..PullsQuery::default()
         },
     };
     format.show(&client.send(request).await?, render)

@@ -22,6 +22,7 @@ use crate::api::types::{
 use crate::model::oci::Digest;
 use crate::model::topology::Role;
 use crate::state::View;
+use crate::state::json_records::BlockRecord;
 use crate::util::budget::Budget;
 
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(3);
@@ -79,15 +80,19 @@ async fn pending_regions(api: &Api) -> io::Result<BTreeSet<String>> {
     }
 }
 
+pub(super) fn describe_block((digest, record): (String, BlockRecord)) -> Block {
+    Block {
+        digest,
+        reason: record.reason,
+        by: record.by,
+        at_ms: record.at_ms,
+    }
+}
+
 async fn list(State(api): State<Api>) -> ApiResult<Blocks> {
     let is_stale = api.metadata.read(|_| Ok(())).await?.staleness.is_some();
     let records = api.walk(View::blocks).await?.into_iter();
-    let mut blocks = Vec::from_iter(records.map(|(digest, it)| Block {
-        digest,
-        reason: it.reason,
-        by: it.by,
-        at_ms: it.at_ms,
-    }));
+    let mut blocks = Vec::from_iter(records.map(describe_block));
     blocks.sort_by_key(|block| Reverse(block.at_ms));
     let own = api.metadata.view().node(api.metadata.identity().node())?;
     let isolated_region = own.filter(|_| is_stale).map(|node| node.region.to_string());
@@ -111,6 +116,12 @@ async fn show(State(api): State<Api>, caller: Caller, path: PathParam) -> ApiRes
             digest: digest.to_string(),
             ..BlockPreview::default()
         };
+        if let Some(block) = view.block(&digest)?.filter(|_| manifests.contains(&digest)) {
+            all.notes.push(format!(
+                "{} has already blocked this image with the reason {:?}, which a new reason replaces",
+                block.by, block.reason
+            ));
+        }
         for manifest in manifests {
             let one = preview(view, &manifest, deadline)?;
             all.images.extend(one.images);
@@ -152,14 +163,25 @@ async fn block(
     caller: Caller,
     path: PathParam,
     Body(request): Body<NewBlock>,
-) -> ApiResult<BlockChange> {
+) -> ApiResult<WithEffects<BlockChange>> {
     let (digest, mut manifests) = digests_of(&api, &caller, path).await?;
     // The block of an image ID covers later manifests. The stored ones get their own blocks too,
     // because release 0.8.0 enforces only those.
     let is_image_id = manifests.insert(digest.clone());
-    let mut changed = Vec::new();
+    let (mut changed, mut effects) = (Vec::new(), Vec::new());
     for manifest in &manifests {
         let mut edit = open(&api, &caller, manifest).await?;
+        if let Some(old) = edit
+            .old
+            .as_ref()
+            .filter(|old| old.reason != request.reason.trim())
+        {
+            let outcome = if is_image_id { "kept" } else { "replaced" };
+            effects.push(format!(
+                "{manifest} was already blocked; its reason {:?} was {outcome}",
+                old.reason
+            ));
+        }
         // Blocking an image ID keeps the reasons of existing blocks.
         if is_image_id && edit.old.is_some() {
             continue;
@@ -171,7 +193,7 @@ async fn block(
             .await?;
         checked.commit(&api, &caller, &request.reason).await?;
     }
-    confirm_change(&api, &digest, changed).await.map(Json)
+    respond(confirm_change(&api, &digest, changed).await?, effects)
 }
 
 async fn unblock(

@@ -6,15 +6,17 @@ use axum::Json;
 use axum::extract::State;
 use futures_util::StreamExt;
 use serde_json::Value;
+use tokio::time::{Instant, timeout_at};
 
 use crate::api::admin::call::{
     Api, ApiResult, Caller, MAX_CONFIG_BYTES, PathParam, Route, allowed_actions, find_confirmed,
     resolve_image_path, route,
 };
 use crate::api::admin::images::badges::badges_of;
+use crate::api::admin::images::blocks::describe_block;
 use crate::api::endpoints::GetContents;
 use crate::api::types::{Contents, Referrer};
-use crate::model::oci::{Digest, ImageName, Reference};
+use crate::model::oci::{Digest, Reference, RepositoryName};
 use crate::registry::{Action, Registry};
 use crate::state::{View, query};
 use crate::util::budget::Budget;
@@ -24,7 +26,7 @@ pub fn routes() -> Vec<Route> {
 }
 
 /// Allows for fetching the config blob from another region.
-const CONFIG_TIMEOUT: Duration = Duration::from_secs(5);
+pub(super) const CONFIG_TIMEOUT: Duration = Duration::from_secs(5);
 const MAX_REFERRERS: usize = 100;
 
 async fn show(State(api): State<Api>, caller: Caller, path: PathParam) -> ApiResult<Contents> {
@@ -32,20 +34,12 @@ async fn show(State(api): State<Api>, caller: Caller, path: PathParam) -> ApiRes
     let lookup = |view: &View| view.manifest(&name.repository, &digest);
     let (stored, staleness_ms) = find_confirmed(&api, &name, lookup).await?;
     let manifest: Value = serde_json::from_slice(&stored.bytes).unwrap_or_default();
-    let (config, config_error) = match (&api.registry, config_digest(&manifest)) {
-        (Some(registry), Some(config)) => {
-            let reading = read_config(registry, &caller, &name, &config);
-            match tokio::time::timeout(CONFIG_TIMEOUT, reading).await {
-                Ok(Ok(config)) => (Some(config), None),
-                Ok(Err(reason)) => (None, Some(reason)),
-                Err(_) => (
-                    None,
-                    Some("the region that stores it did not respond in time".to_owned()),
-                ),
-            }
-        }
-        _ => (None, None),
-    };
+    let deadline = Instant::now() + CONFIG_TIMEOUT;
+    let (config, config_error) =
+        match load_config(&api, &caller, &name.repository, &manifest, deadline).await {
+            Ok(config) => (config, None),
+            Err(reason) => (None, Some(reason)),
+        };
     let tag = match &name.reference {
         Reference::Tag(tag) => Some(tag.clone()),
         Reference::Digest(_) => None,
@@ -55,6 +49,13 @@ async fn show(State(api): State<Api>, caller: Caller, path: PathParam) -> ApiRes
     let (repository, root) = (name.repository.clone(), digest.clone());
     let walked = api.walk(move |view| view.last_pull_ms(&repository, &root));
     let pulled_at_ms = walked.await?;
+    let blocks = if caller.is_global_admin() {
+        let image = digest.clone();
+        let records = api.walk(move |view| view.blocks_of(&image)).await?;
+        Some(records.into_iter().map(describe_block).collect())
+    } else {
+        None
+    };
     let view = api.metadata.view();
     let rights = view.rights(&caller.principal, &name.repository, caller.now_ms())?;
     let (mut referrers, more) = view.referrers(&name.repository, &digest, &[], None)?;
@@ -77,9 +78,32 @@ async fn show(State(api): State<Api>, caller: Caller, path: PathParam) -> ApiRes
         more_referrers: has_more,
         pulled_at_ms: Some(pulled_at_ms).filter(|at| *at > 0),
         badges: badges.pop(),
+        blocks,
         allowed: allowed_actions(&view, &name.repository, rights)?,
         staleness_ms,
     }))
+}
+
+/// Returns the config of a container image, or `None` for any other manifest. The error is a
+/// message for the client.
+pub(super) async fn load_config(
+    api: &Api,
+    caller: &Caller,
+    name: &RepositoryName,
+    manifest: &Value,
+    deadline: Instant,
+) -> Result<Option<Value>, String> {
+    let Some(config) = config_digest(manifest) else {
+        return Ok(None);
+    };
+    let Some(registry) = &api.registry else {
+        return Err("a witness does not store blobs".to_owned());
+    };
+    let reading = Box::pin(read_config(registry, caller, name, &config));
+    match timeout_at(deadline, reading).await {
+        Ok(outcome) => outcome.map(Some),
+        Err(_) => Err("the region that stores it did not respond in time".to_owned()),
+    }
 }
 
 /// Returns the digest of a container image's config. Returns `None` for an index, which has none,
@@ -96,10 +120,10 @@ fn config_digest(manifest: &Value) -> Option<Digest> {
 async fn read_config(
     registry: &Registry,
     caller: &Caller,
-    name: &ImageName,
+    name: &RepositoryName,
     config: &Digest,
 ) -> Result<Value, String> {
-    let repository = registry.authorize(&caller.principal, Action::Pull, &name.repository);
+    let repository = registry.authorize(&caller.principal, Action::Pull, name);
     let repository = repository.map_err(|error| error.to_string())?;
     let opened = repository.open_blob(config, None, Budget::new(CONFIG_TIMEOUT));
     let mut opened = opened.await.map_err(|error| error.to_string())?;

@@ -4,6 +4,7 @@
 mod argument;
 mod badges;
 pub mod blocks;
+pub mod comparison;
 mod complete;
 pub mod contents;
 pub mod copy;

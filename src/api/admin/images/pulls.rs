@@ -15,6 +15,7 @@ use crate::api::admin::call::{
 use crate::api::admin::images::argument::{self, Argument};
 use crate::api::endpoints::{ListPulls, PullsQuery};
 use crate::api::types::{PullRow, Pulls, RefusedRow};
+use crate::model::access::Pattern;
 use crate::model::oci::{Digest, RepositoryName};
 use crate::model::pulls::{DAY_MS, NodePulls, PullQuery, Puller, Tally};
 use crate::model::topology::{NodeId, Role};
@@ -47,11 +48,14 @@ async fn list(
 ) -> ApiResult<Pulls> {
     caller.require_current_permissions()?;
     let Argument {
-        repository,
+        repository: named_repository,
         digest,
         manifests,
     } = argument::resolve(&api, &caller, path, "image-pulls").await?;
     let options = parse_query(options, HINT)?;
+    let repository = named_repository
+        .clone()
+        .filter(|_| digest.is_none() || options.all_repositories != Some(true));
     let period = units::duration(options.since.as_deref().unwrap_or("30d"))
         .map_err(|error| ApiError::invalid(error, HINT))?;
     let view = api.metadata.view();
@@ -66,14 +70,23 @@ async fn list(
         totals: options.totals.unwrap_or_default(),
     };
     let mut pulls = collect(&api, &query, digest.as_ref().map(Digest::to_string)).await?;
-    let is_stored = |digest| match &repository {
+    let may_view = |row: &PullRow| {
+        let name = row.puller.repository.parse::<RepositoryName>();
+        caller.is_global_admin() || name.is_ok_and(|name| caller.is_admin_of(&Pattern::Only(name)))
+    };
+    if repository.is_none() {
+        pulls.pulls.retain(may_view);
+        pulls.refused.retain(|refused| may_view(&refused.row));
+    }
+    // The notes and gaps describe only the named repository, whose permission has been checked.
+    let is_stored = |digest| match &named_repository {
         Some(name) => view.has_manifest(name, digest),
         None => view.manifest_record(digest).map(|it| it.is_some()),
     };
     if pulls.pulls.is_empty() {
         let note = if manifests.first().map(is_stored).transpose()? == Some(false) {
             "no stored image has this digest or ID, and no pull of it is recorded; for a layer, use `roadstead image find --layer`"
-        } else if repository
+        } else if named_repository
             .as_ref()
             .map(|name| view.has_repository(name))
             .transpose()?
@@ -86,13 +99,13 @@ async fn list(
         pulls.note = Some(note.to_owned());
     }
     for image in manifests {
-        let scope = repository.clone();
+        let scope = named_repository.clone();
         pulls.gaps.extend(
             api.walk(move |view| index_gaps(view, scope, &image))
                 .await?,
         );
     }
-    if let Some(name) = repository
+    if let Some(name) = named_repository
         && pulls.pulls.is_empty()
         && !view.has_repository(&name)?
     {

@@ -15,6 +15,7 @@ use crate::state::keys;
 use crate::state::query::view::View;
 
 const MAX_MANIFESTS_PER_ID: usize = 1000;
+const MAX_BLOCKS_PER_MANIFEST: usize = 100;
 
 /// Returns the digest of a manifest's config, which is the ID of its image.
 fn image_id(manifest: &[u8]) -> Option<Digest> {
@@ -86,6 +87,26 @@ impl View {
     /// Returns `image` and the manifests below it, which a block of it covers or would cover.
     pub(crate) fn block_parts(&self, image: &Digest) -> io::Result<BTreeSet<Digest>> {
         self.dry_run(|apply| apply.block_parts(image))
+    }
+
+    /// Returns the blocks that cover `image` or one of its platforms, by digest or by image ID.
+    pub(crate) fn blocks_of(&self, image: &Digest) -> io::Result<Vec<(String, BlockRecord)>> {
+        let mut blocks = Vec::new();
+        if !self.has_any(keys::BLOCKED_PARTS)? {
+            return Ok(blocks);
+        }
+        let mut candidates = BTreeSet::new();
+        for part in self.block_parts(image)? {
+            let covering = keys::blocks_covering(&part);
+            candidates.extend(self.digest_page(&covering, None, MAX_BLOCKS_PER_MANIFEST)?);
+            let bytes = self.get(keys::manifest_bytes(&part))?;
+            candidates.extend(image_id(&bytes.unwrap_or_default()));
+        }
+        for digest in candidates {
+            let record = self.block(&digest)?;
+            blocks.extend(record.map(|record| (digest.to_string(), record)));
+        }
+        Ok(blocks)
     }
 
     /// Returns the message for clients if a block covers `manifest`.
