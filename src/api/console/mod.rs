@@ -39,7 +39,7 @@ const FILES: &[(&str, &[u8])] = &files! {
     "health.js" "levels.js" "map-layout.js" "region-links.js" "region-state.js" "symbols.js"
     "address.js" "dialog.js"
     "add-region.js" "region.js" "region-actions.js" "region-figures.js" "tolerance.js"
-    "drill-report.js" "gc.js" "scrub.js"
+    "drill-report.js" "gc.js" "passes.js" "scrub.js"
     "vendor/preact-htm.js"
 };
 
