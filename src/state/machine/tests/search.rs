@@ -132,6 +132,9 @@ fn layer_search_includes_untagged_deleted_and_incomplete_images() {
         assert_eq!(by_name(text), expected, "{text}");
     }
     assert_eq!(by_name(&format!("gone@{layer}")), ["gone 103 bin"]);
+    assert_eq!(by_name("gone:v1"), ["gone 103 bin"]);
+    assert_eq!(by_name("v1"), ["a 100", "cache 104", "gone 103 bin"]);
+    assert!(by_name("gone:v2").is_empty());
     let other_algorithm = format!("sha512:{}", &layer[7..]);
     let too_long = format!("{layer}0");
     for text in [

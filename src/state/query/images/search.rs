@@ -39,7 +39,8 @@ pub(crate) struct SearchQuery {
     /// Lowercase text that occurs in the repository name, or in `REPOSITORY:TAG` for a tag of the
     /// manifest or of an index that lists it. The start of their digests matches too, optionally
     /// after `@` and the end of the repository name. A tag before the `@` is ignored. A start that
-    /// is long enough also matches the digest of a blob that the manifest lists.
+    /// is long enough also matches the digest of a blob that the manifest lists. A manifest in a
+    /// recycle bin matches by the deleted tags that last pointed to it.
     pub name: Option<String>,
     /// A blob that the manifest lists, whether or not the repository has it.
     pub layer: Option<Digest>,
@@ -316,6 +317,21 @@ impl Search<'_> {
                 pending.push(keys::path(name, digest));
             }
         })?;
+        for candidates in batch.chunk_by(|one, next| Rc::ptr_eq(&one.source, &next.source)) {
+            let source = &candidates[0].source;
+            let name = source.repository.as_str();
+            if source.is_recycle_bin && !name.contains(text) {
+                let bin = keys::bin_of(name);
+                for deleted in self.view.deleted_tags(&source.repository)? {
+                    if format!("{name}:{}", deleted.tag)
+                        .to_ascii_lowercase()
+                        .contains(text)
+                    {
+                        pending.push(keys::path(&bin, &keys::encoded_digest(&deleted.digest)));
+                    }
+                }
+            }
+        }
         let mut children: HashMap<Vec<u8>, Vec<Vec<u8>>> = HashMap::new();
         if start.is_some() || !pending.is_empty() {
             self.scan_related(
