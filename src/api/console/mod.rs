@@ -34,7 +34,7 @@ const FILES: &[(&str, &[u8])] = &files! {
     "upstreams.js" "usage.js" "webhooks.js"
     "badges.js" "deletion.js" "helm.js" "pager.js" "promote.js" "tags.js"
     "attention.js" "password.js" "permissions.js" "retention.js"
-    "attachments.js" "findings.js" "holds.js" "impact.js" "in-use.js" "networks.js" "policy-value.js" "replication.js" "search.js"
+    "attachments.js" "findings.js" "holds.js" "impact.js" "in-use.js" "networks.js" "policy-preview.js" "policy-value.js" "replication.js" "search.js"
     "blocks.js" "comparison.js" "pins.js" "pull-command.js" "menu.js" "outlook.js" "pulls.js"
     "health.js" "levels.js" "map-layout.js" "region-links.js" "region-state.js" "symbols.js"
     "address.js" "dialog.js"
