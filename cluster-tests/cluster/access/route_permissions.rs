@@ -252,6 +252,7 @@ pull   GET    /comparison/{*image}                   /comparison/acme/app:v1
 pull   GET    /repositories/{*name}                  /repositories/acme/app
 push   POST   /pins
 push   POST   /copy
+push   POST   /copy/plan
 pull   GET    /history/{*image}                      /history/acme/app:v1
 delete POST   /deletions
 delete POST   /restore
@@ -479,7 +480,9 @@ fn body(method: &str, path: &str) -> Value {
             "is_running": true, "seconds": 1, "images": 1, "same": 0, "copied": 1, "bytes": 1, "different": 0, "differences": [],
         }}),
         ("PUT", "/api/v1/sync/acme/app:v1") => json!({"digest": ""}),
-        ("POST", "/api/v1/copy") => json!({"source": "acme/app:v1", "destination": "acme/app"}),
+        ("POST", "/api/v1/copy" | "/api/v1/copy/plan") => {
+            json!({"source": "acme/app:v1", "destination": "acme/app"})
+        }
         ("POST", "/api/v1/pins") => json!({"image": "acme/app:v1", "regions": ["r1"]}),
         ("PUT", "/api/v1/regions/r1/place") => json!({"place": "frankfurt"}),
         ("PUT", "/api/v1/preferred-leader") => json!({"region": "r1"}),

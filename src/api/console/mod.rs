@@ -32,7 +32,7 @@ const FILES: &[(&str, &[u8])] = &files! {
     "index.html" "style.css" "icon.svg" "main.js" "api.js" "ui.js" "words.js" "map.js" "land.js" "access.js"
     "audit.js" "config.js" "drills.js" "history.js" "image.js" "images.js" "policies.js" "regions.js" "risk.js" "storage.js"
     "upstreams.js" "usage.js" "webhooks.js"
-    "badges.js" "deletion.js" "helm.js" "pager.js" "promote.js" "tags.js"
+    "badges.js" "deletion.js" "recycle-bin.js" "helm.js" "pager.js" "promote.js" "tags.js"
     "attention.js" "password.js" "permissions.js" "retention.js"
     "attachments.js" "findings.js" "holds.js" "impact.js" "in-use.js" "networks.js" "policy-preview.js" "policy-value.js" "replication.js" "search.js"
     "blocks.js" "comparison.js" "pins.js" "pull-command.js" "menu.js" "outlook.js" "pulls.js"

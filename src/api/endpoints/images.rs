@@ -5,7 +5,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::api::endpoints::parameters::{image, parameter, repository};
 use crate::api::types::{
-    BlockChange, BlockPreview, Blocks, Contents, CopiedImage, CopyImage, ImageComparison,
+    BlockChange, BlockPreview, Blocks, Contents, CopiedImage, CopyImage, CopyPlan, ImageComparison,
     ImageVerdicts, Images, NameLookup, NewBlock, Pin, Pinned, Pulls, Repositories, RepositoryShown,
     SearchResults, TagOrder, Where, WithEffects, WithUsers,
 };
@@ -100,6 +100,13 @@ endpoints! {
         ),
         body: CopyImage,
         response: CopiedImage,
+        errors: [404, 409],
+    }
+    PlanCopy: POST "/api/v1/copy/plan" {
+        summary: "Check the destination of a copy, and show which image it would replace",
+        access: Access::Custom("Requires the same permissions as the copy."),
+        body: CopyImage,
+        response: CopyPlan,
         errors: [404, 409],
     }
     ListBlocks: GET "/api/v1/blocks" {

@@ -124,8 +124,20 @@ pub struct BinQuery {
     pub last: Option<String>,
     /// Maximum number of manifests per page (up to 1000)
     pub limit: Option<usize>,
-    // Accepted and ignored, as in earlier releases.
+    /// `name` (default), or `newest` for the latest deletion first. With `repository`, `newest` also lists the
+    /// deleted tags of images that are still in the repository
+    pub sort: Option<BinOrder>,
+    /// With `sort=newest`, return only entries whose name contains this text, or whose digest starts with it
     pub search: Option<String>,
+}
+
+/// The order of a listing of the recycle bin.
+#[derive(Clone, Copy, Default, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "lowercase")]
+pub enum BinOrder {
+    #[default]
+    Name,
+    Newest,
 }
 
 #[derive(Default, Serialize, Deserialize, JsonSchema)]

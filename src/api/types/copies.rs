@@ -17,6 +17,23 @@ pub struct CopyImage {
     pub allow_blocked: bool,
 }
 
+/// The effect that a copy would have on its destination.
+#[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
+pub struct CopyPlan {
+    /// The destination repository.
+    pub repository: String,
+    /// The destination tag, unless the copy is untagged.
+    pub tag: Option<String>,
+    /// The digest of the image.
+    pub digest: String,
+    /// The digest that the destination tag points to now, if the tag exists.
+    pub previous: Option<String>,
+    /// Whether the copy would create the destination repository.
+    pub is_new_repository: bool,
+    /// The first component of a new repository's name, if it looks like the host name of a registry.
+    pub host_name: Option<String>,
+}
+
 /// The result of a copy.
 #[derive(Clone, Debug, Serialize, Deserialize, JsonSchema)]
 pub struct CopiedImage {

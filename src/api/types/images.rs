@@ -151,7 +151,10 @@ pub struct ImageRow {
     /// For an index, the platforms it lists.
     /// For an image, the platform in its configuration, if this region stores that blob. Empty with `?brief=true`.
     pub platforms: Vec<String>,
-    /// Time the tag was set to this digest, in milliseconds since the Unix epoch.
+    /// The manifest's artifact type, or else the media type of its configuration. Absent with `?brief=true`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub artifact_type: Option<String>,
+    /// Time the tag was set to this digest, in milliseconds since the Unix epoch. An undelete does not change it.
     pub pushed_at_ms: u64,
     pub pushed_by: String,
     /// Names of the regions that store every blob of the image.

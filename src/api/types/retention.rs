@@ -73,7 +73,7 @@ pub struct Restored {
 /// A page of the recycle bin. Response of `GET /api/v1/bin`.
 #[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
 pub struct Bin {
-    /// Deleted manifests, sorted by repository.
+    /// Deleted manifests, sorted by repository unless `?sort=` is set.
     pub manifests: Vec<BinnedManifest>,
     /// Pass this value as `?last=` to get the next page; null on the last page.
     pub last: Option<String>,
@@ -94,6 +94,12 @@ pub struct BinnedManifest {
     /// The changes that the caller may make to the repository.
     #[serde(default)]
     pub allowed: AllowedActions,
+    /// The log index of the deletion. A restore with this `since` includes everything that was deleted later.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub since: Option<u64>,
+    /// Only the tag was deleted, and can be restored as long as its image exists. `seconds_left` and `bytes` are 0.
+    #[serde(default)]
+    pub is_image_kept: bool,
 }
 
 /// Response of `DELETE /api/v1/bin/REPOSITORY`.

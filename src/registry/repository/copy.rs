@@ -41,6 +41,13 @@ pub(crate) struct CopyRequest {
     pub allows_blocked: bool,
 }
 
+/// The image that a copy selects, and the one that its tag points to now.
+pub(crate) struct CopyTarget {
+    pub digest: Digest,
+    pub previous: Option<Digest>,
+    pub warnings: Vec<String>,
+}
+
 /// The result of a copy.
 pub(crate) struct Copied {
     pub digest: Digest,
@@ -54,8 +61,9 @@ pub(crate) struct Copied {
 }
 
 impl Repository {
-    /// Copies an image into this repository, with its platforms and attachments.
-    pub(crate) async fn copy_image(&self, request: &CopyRequest) -> Result<Copied, Error> {
+    /// Runs the checks of a copy that need only its source and its destination tag. Writes nothing
+    /// to this repository.
+    pub(crate) async fn plan_copy(&self, request: &CopyRequest) -> Result<CopyTarget, Error> {
         let (source, view) = (&request.source, self.registry.view());
         // A stale state could resolve the source tag to an older image, or lack its signatures. A
         // read lease rules that out (A9).
@@ -81,13 +89,26 @@ impl Repository {
             previous = view.tag(&self.name, tag)?;
             self.check_tag(tag, previous.as_ref(), &image.digest)?;
         }
-        let mut parts = self
-            .complete_parts(source, &image.digest, &mut warnings)
-            .await?;
+        Ok(CopyTarget {
+            digest: image.digest,
+            previous,
+            warnings,
+        })
+    }
+
+    /// Copies an image into this repository, with its platforms and attachments.
+    pub(crate) async fn copy_image(&self, request: &CopyRequest) -> Result<Copied, Error> {
+        let (source, view) = (&request.source, self.registry.view());
+        let CopyTarget {
+            digest,
+            previous,
+            mut warnings,
+        } = Box::pin(self.plan_copy(request)).await?;
+        let mut parts = self.complete_parts(source, &digest, &mut warnings).await?;
         if source.name != self.name {
             parts = request.admit(parts, &mut warnings).await?;
         }
-        let stages = self.plan_pushes(request, &image.digest, &parts, &mut warnings)?;
+        let stages = self.plan_pushes(request, &digest, &parts, &mut warnings)?;
         self.check_quota(&parts, &stages).await?;
         let (count, mut index) = (stages.len(), None);
         for (position, stage) in stages.into_iter().enumerate() {
@@ -106,7 +127,7 @@ impl Repository {
         if let Err(error) = self.copy_all_reports(source, &parts).await {
             warnings.push(format!("a vulnerability report was not copied: {error}"));
         }
-        if let Ok(Some(reason)) = self.denial_in(&view, &image.digest).await {
+        if let Ok(Some(reason)) = self.denial_in(&view, &digest).await {
             warnings.insert(0, format!("pulls of the copy are blocked: {reason}"));
         }
         let mut seen = BTreeSet::new();
@@ -114,7 +135,7 @@ impl Repository {
         warnings.truncate(MAX_WARNINGS);
         let attachments = parts.iter().filter(|part| part.is_attachment).count();
         Ok(Copied {
-            digest: image.digest,
+            digest,
             previous,
             manifests: parts.len() - attachments,
             attachments,

@@ -1,4 +1,4 @@
-//! The route that copies an image to another repository or tag.
+//! Routes that copy an image to another repository or tag, and preview a copy.
 
 use std::io;
 use std::time::Duration;
@@ -11,13 +11,13 @@ use crate::api::admin::call::{
     Api, ApiError, ApiResult, Body, Caller, Route, internal_error, invalid_image,
     parse_image_or_repository, require_pull, route, unavailable,
 };
-use crate::api::endpoints::CreateCopy;
-use crate::api::types::{CopiedImage, CopyImage, STILL_FETCHING};
+use crate::api::endpoints::{CreateCopy, PlanCopy};
+use crate::api::types::{CopiedImage, CopyImage, CopyPlan, STILL_FETCHING};
 use crate::audit::Outcome;
 use crate::jobs::retention::plan::due_tags;
 use crate::model::access::{Action, Pattern};
 use crate::model::oci::{ImageName, Reference, RepositoryName, Tag};
-use crate::registry::{CopyRequest, Error};
+use crate::registry::{CopyRequest, Error, Repository};
 
 const ACTION: &str = "image-copy";
 /// How long one request works on a copy. It exceeds the budget of a push, so that a push that
@@ -25,7 +25,7 @@ const ACTION: &str = "image-copy";
 const COPY_TIMEOUT: Duration = Duration::from_secs(30);
 
 pub fn routes() -> Vec<Route> {
-    vec![route::<CreateCopy, _>(copy)]
+    vec![route::<CreateCopy, _>(copy), route::<PlanCopy, _>(plan)]
 }
 
 /// Returns the destination repository, and the tag to set there.
@@ -44,11 +44,15 @@ fn parse_destination(
     }
 }
 
-/// Returns a warning if a repository name looks like a reference to another registry, which is how
-/// `skopeo copy` and `crane copy` would read it.
-fn host_name_warning(repository: &RepositoryName) -> Option<String> {
+/// Returns the first component of a name that looks like a reference to another registry, which is
+/// how `skopeo copy` and `crane copy` would read it.
+fn host_name(repository: &RepositoryName) -> Option<&str> {
     let (host, _) = repository.as_str().split_once('/')?;
-    host.contains('.').then(|| {
+    host.contains('.').then_some(host)
+}
+
+fn host_name_warning(repository: &RepositoryName) -> Option<String> {
+    host_name(repository).map(|host| {
         format!(
             "{repository} is a new repository in this registry, and nothing was sent to {host}; \
              omit the host name, or use `roadstead export` to copy to another registry"
@@ -81,6 +85,62 @@ fn api_error(error: Error, source: &ImageName) -> ApiError {
     }
 }
 
+/// Checks the caller's permissions on both repositories. `fail` reports a refusal.
+fn authorize_copy(
+    api: &Api,
+    caller: &Caller,
+    body: &CopyImage,
+    fail: impl Fn(Error) -> ApiError + Copy,
+) -> Result<(Repository, CopyRequest), ApiError> {
+    let source: ImageName = body.source.parse().map_err(invalid_image)?;
+    let (repository, tag) = parse_destination(&body.destination, &source)?;
+    require_pull(api, caller, &source.repository, &source, ACTION)?;
+    let Some(registry) = &api.registry else {
+        let hint = "use `--server` to connect to another region";
+        let message = "a witness cannot copy images";
+        return Err(ApiError::service_unavailable(message, hint));
+    };
+    caller.require_current_permissions()?;
+    caller.attribute(&Pattern::Only(repository.clone()), Action::Push.rights())?;
+    let principal = &caller.principal;
+    let destination = registry.authorize(principal, Action::Push, &repository);
+    let destination = destination.map_err(fail)?;
+    // The response reveals the destination's tags.
+    let readable = registry.authorize(principal, Action::Pull, &repository);
+    readable.map_err(fail)?;
+    let readable = registry.authorize(principal, Action::Pull, &source.repository);
+    let request = CopyRequest {
+        source: readable.map_err(fail)?,
+        reference: source.reference,
+        tag,
+        allows_blocked: body.allow_blocked,
+    };
+    Ok((destination, request))
+}
+
+async fn plan(
+    State(api): State<Api>,
+    caller: Caller,
+    Body(body): Body<CopyImage>,
+) -> ApiResult<CopyPlan> {
+    let source: ImageName = body.source.parse().map_err(invalid_image)?;
+    let (repository, _) = parse_destination(&body.destination, &source)?;
+    let fail = |error: Error| api_error(error, &source);
+    let (destination, request) = authorize_copy(&api, &caller, &body, fail)?;
+    let target = Box::pin(destination.plan_copy(&request)).await;
+    let target = target.map_err(fail)?;
+    let is_new_repository = !api.metadata.view().has_repository(&repository)?;
+    let host = host_name(&repository).filter(|_| is_new_repository);
+    Ok(Json(CopyPlan {
+        repository: repository.to_string(),
+        tag: request.tag.map(|tag| tag.to_string()),
+        digest: target.digest.to_string(),
+        previous: target.previous.map(|digest| digest.to_string()),
+        is_new_repository,
+        host_name: host.map(str::to_owned),
+    }))
+}
+
 async fn copy(
     State(api): State<Api>,
     caller: Caller,
@@ -92,12 +152,6 @@ async fn copy(
         Some(tag) => format!("{repository}:{tag}"),
         None => repository.to_string(),
     };
-    require_pull(&api, &caller, &source.repository, &source, ACTION)?;
-    let Some(registry) = &api.registry else {
-        let hint = "use `--server` to connect to another region";
-        let message = "a witness cannot copy images";
-        return Err(ApiError::service_unavailable(message, hint));
-    };
     let fail = |error: Error| {
         let outcome = match error {
             Error::NotAllowed { .. } | Error::Denied(_) => Outcome::Denied,
@@ -107,22 +161,8 @@ async fn copy(
         caller.audit(event.with_detail(format!("source={source} ({error})")));
         api_error(error, &source)
     };
-    caller.require_current_permissions()?;
-    caller.attribute(&Pattern::Only(repository.clone()), Action::Push.rights())?;
-    let principal = &caller.principal;
-    let destination = registry.authorize(principal, Action::Push, &repository);
-    let destination = destination.map_err(fail)?;
-    // The response reveals the destination's tags.
-    let readable = registry.authorize(principal, Action::Pull, &repository);
-    readable.map_err(fail)?;
+    let (destination, request) = authorize_copy(&api, &caller, &body, fail)?;
     let is_new = !api.metadata.view().has_repository(&repository)?;
-    let readable = registry.authorize(principal, Action::Pull, &source.repository);
-    let request = CopyRequest {
-        source: readable.map_err(fail)?,
-        reference: source.reference.clone(),
-        tag,
-        allows_blocked: body.allow_blocked,
-    };
     let work = tokio::time::timeout(COPY_TIMEOUT, Box::pin(destination.copy_image(&request)));
     let Ok(copied) = caller.audit_if_canceled(ACTION, &target, work).await else {
         let event = caller.event(ACTION, &target, Outcome::Failed);

@@ -3,7 +3,6 @@
 //! A deleted manifest stays in the bin (is "binned") and can be restored until the days of the
 //! `bin` policy have passed. They are measured in log time, the replicated clock of the Raft log.
 
-use std::collections::BTreeMap;
 use std::io;
 
 use axum::Json;
@@ -13,15 +12,16 @@ use crate::api::admin::call::{
     Api, ApiError, ApiResult, Caller, PathParam, QueryParams, Route, allowed_actions,
     invalid_image, page_size, parse_optional, parse_query, route,
 };
-use crate::api::endpoints::{BinQuery, ListRecycleBin, PurgeRecycleBin};
-use crate::api::types::{Bin, BinnedManifest, Emptied, ImageUsers, WithUsers};
+use crate::api::endpoints::{BinOrder, BinQuery, ListRecycleBin, PurgeRecycleBin};
+use crate::api::types::{AllowedActions, Bin, BinnedManifest, Emptied, ImageUsers, WithUsers};
 use crate::audit::Outcome;
 use crate::jobs::retention::days;
 use crate::jobs::retention::recycle_bin::{prune_history, purge_entries};
-use crate::model::access::Rights;
+use crate::model::access::{Principal, Rights};
 use crate::model::oci::{Digest, RepositoryName};
 use crate::state::View;
 use crate::state::query::Binned;
+use crate::state::query::deletion::latest::{Deletion, DeletionFilter};
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -50,76 +50,155 @@ fn parse_cursor(text: &str) -> Result<Binned, ApiError> {
     })
 }
 
-async fn list(
-    State(api): State<Api>,
-    caller: Caller,
-    query: QueryParams<BinQuery>,
-) -> ApiResult<WithUsers<Bin>> {
-    let hint = "the parameters are `repository`, `last` and `limit`";
-    let page = parse_query(query, hint)?;
-    let only: Option<RepositoryName> = parse_optional(page.repository, hint)?;
-    let limit = page_size(page.limit, MAX_PAGE_SIZE);
-    let mut after = page.last.as_deref().map(parse_cursor).transpose()?;
-    let (principal, wall_ms) = (caller.principal.clone(), caller.now_ms());
-    let day_ms = api.metadata.tuning().day_ms;
-    let walked = api.walk(move |view| {
-        let log_time_ms = view.log_time_ms()?;
+/// The caller and the clocks of one listing.
+struct Listing {
+    principal: Principal,
+    wall_ms: u64,
+    day_ms: u64,
+    limit: usize,
+}
+
+impl Listing {
+    /// Returns the changes that the caller may make, or `None` if the caller may not pull.
+    fn allowed(
+        &self,
+        view: &View,
+        repository: &RepositoryName,
+    ) -> io::Result<Option<AllowedActions>> {
+        let rights = view.rights(&self.principal, repository, self.wall_ms)?;
+        if !rights.has(Rights::PULL) {
+            return Ok(None);
+        }
+        Ok(Some(allowed_actions(view, repository, rights)?))
+    }
+
+    fn row(
+        &self,
+        view: &View,
+        deletion: Deletion,
+        allowed: AllowedActions,
+    ) -> io::Result<BinnedManifest> {
+        let Binned {
+            repository,
+            digest,
+            record,
+        } = deletion.entry;
+        let (now_ms, remaining_ms) = if deletion.is_image_kept {
+            (self.wall_ms, 0)
+        } else {
+            let now_ms = view.log_time_ms()?;
+            let days = view.policy(&(&repository).into())?.bin_days.value;
+            let remaining_ms = days::remaining_ms(record.at_ms, days, now_ms, self.day_ms);
+            (now_ms, remaining_ms)
+        };
+        Ok(BinnedManifest {
+            repository: repository.to_string(),
+            digest: digest.to_string(),
+            tags: deletion.tags,
+            deleted_by: record.actor,
+            deleted_seconds_ago: now_ms.saturating_sub(record.at_ms) / 1000,
+            seconds_left: remaining_ms / 1000,
+            bytes: record.bytes,
+            allowed,
+            since: Some(record.index),
+            is_image_kept: deletion.is_image_kept,
+        })
+    }
+
+    fn by_name(
+        &self,
+        view: &View,
+        only: Option<&RepositoryName>,
+        mut after: Option<Binned>,
+    ) -> io::Result<Bin> {
         let mut manifests = Vec::new();
         loop {
-            let found = match &only {
+            let found = match only {
                 Some(only) => view.binned_page_of(only, after.as_ref(), MAX_PAGE_SIZE)?,
                 None => view.binned(after.as_ref(), MAX_PAGE_SIZE)?,
             };
             for entries in found.chunk_by(|entry, next| entry.repository == next.repository) {
                 let repository = &entries[0].repository;
-                let rights = view.rights(&principal, repository, wall_ms)?;
-                if !rights.has(Rights::PULL) {
+                let Some(allowed) = self.allowed(view, repository)? else {
                     continue;
-                }
-                let allowed = allowed_actions(view, repository, rights)?;
-                let days = view.policy(&repository.into())?.bin_days.value;
-                let mut tags: BTreeMap<Digest, Vec<String>> = BTreeMap::new();
-                for last in view.deleted_tags(repository)? {
-                    tags.entry(last.digest)
-                        .or_default()
-                        .push(last.tag.to_string());
-                }
+                };
+                let mut tags = view.deleted_tags_by_image(repository)?;
                 for entry in entries {
-                    if view.is_restored(entry)? {
-                        continue;
+                    if !view.is_restored(entry)? {
+                        let deletion = Deletion {
+                            entry: entry.clone(),
+                            tags: tags.remove(&entry.digest).unwrap_or_default(),
+                            is_image_kept: false,
+                        };
+                        manifests.push(self.row(view, deletion, allowed)?);
                     }
-                    manifests.push(BinnedManifest {
-                        repository: repository.to_string(),
-                        digest: entry.digest.to_string(),
-                        tags: tags.remove(&entry.digest).unwrap_or_default(),
-                        deleted_by: entry.record.actor.clone(),
-                        deleted_seconds_ago: log_time_ms.saturating_sub(entry.record.at_ms) / 1000,
-                        seconds_left: days::remaining_ms(
-                            entry.record.at_ms,
-                            days,
-                            log_time_ms,
-                            day_ms,
-                        ) / 1000,
-                        bytes: entry.record.bytes,
-                        allowed,
-                    });
                 }
             }
-            let has_more = manifests.len() > limit;
-            manifests.truncate(limit);
-            let last = manifests
-                .last()
-                .map(|last| format!("{}@{}", last.repository, last.digest));
-            match found.into_iter().nth(MAX_PAGE_SIZE - 1) {
-                _ if has_more => return Ok((manifests, last)),
-                Some(next) => after = Some(next),
-                None => return Ok((manifests, None)),
+            let has_more = manifests.len() > self.limit;
+            manifests.truncate(self.limit);
+            after = found.into_iter().nth(MAX_PAGE_SIZE - 1);
+            if has_more || after.is_none() {
+                let last = manifests.last().filter(|_| has_more);
+                let last = last.map(|last| format!("{}@{}", last.repository, last.digest));
+                return Ok(Bin { manifests, last });
             }
         }
-    });
-    let (manifests, last) = walked.await?;
+    }
+
+    fn newest_first(&self, view: &View, filter: &DeletionFilter) -> io::Result<Bin> {
+        let is_visible = |repository: &RepositoryName| -> io::Result<bool> {
+            let rights = view.rights(&self.principal, repository, self.wall_ms)?;
+            Ok(rights.has(Rights::PULL))
+        };
+        let (deletions, last) = view.latest_deletions(filter, self.limit, is_visible)?;
+        let mut manifests = Vec::new();
+        for deletion in deletions {
+            if let Some(allowed) = self.allowed(view, &deletion.entry.repository)? {
+                manifests.push(self.row(view, deletion, allowed)?);
+            }
+        }
+        Ok(Bin { manifests, last })
+    }
+}
+
+async fn list(
+    State(api): State<Api>,
+    caller: Caller,
+    query: QueryParams<BinQuery>,
+) -> ApiResult<WithUsers<Bin>> {
+    let hint = "the parameters are `repository`, `sort`, `search`, `last` and `limit`";
+    let page = parse_query(query, hint)?;
+    let only: Option<RepositoryName> = parse_optional(page.repository, hint)?;
+    let listing = Listing {
+        principal: caller.principal.clone(),
+        wall_ms: caller.now_ms(),
+        day_ms: api.metadata.tuning().day_ms,
+        limit: page_size(page.limit, MAX_PAGE_SIZE),
+    };
+    let bin = match page.sort.unwrap_or_default() {
+        BinOrder::Name => {
+            let after = page.last.as_deref().map(parse_cursor).transpose()?;
+            let walked = api.walk(move |view| listing.by_name(view, only.as_ref(), after));
+            walked.await?
+        }
+        BinOrder::Newest => {
+            let after = page.last.as_deref().and_then(DeletionFilter::parse_cursor);
+            if page.last.is_some() && after.is_none() {
+                let hint = "pass the `last` value of the previous page, with the same `sort`";
+                return Err(ApiError::invalid("`last` is not a valid cursor", hint));
+            }
+            let filter = DeletionFilter {
+                repository: only,
+                search: page.search.unwrap_or_default().to_lowercase(),
+                after,
+            };
+            let walked = api.walk(move |view| listing.newest_first(view, &filter));
+            walked.await?
+        }
+    };
     let described = api.walk(move |view| {
         let mut in_use = ImageUsers::new();
+        let manifests = &bin.manifests;
         for rows in manifests.chunk_by(|row, next| row.repository == next.repository) {
             let repository = rows[0].repository.parse().map_err(io::Error::other)?;
             in_use.extend(users(
@@ -128,7 +207,7 @@ async fn list(
                 rows.iter().flat_map(|row| row.digest.parse()),
             )?);
         }
-        Ok(WithUsers::new(Bin { manifests, last }, in_use))
+        Ok(WithUsers::new(bin, in_use))
     });
     Ok(Json(described.await?))
 }

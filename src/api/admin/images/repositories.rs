@@ -183,7 +183,14 @@ async fn show(
     let limit = page_size(query.limit.or(Some(DEFAULT_TAGS_PER_PAGE)), max_tags);
     let repository = name.clone();
     let walked = api.walk(move |view| {
-        let read = |after: Option<&str>, count: usize| view.tag_records(&repository, after, count);
+        let read = |after: Option<&str>, count: usize| -> std::io::Result<_> {
+            let mut records = view.tag_records(&repository, after, count)?;
+            // An undeleted tag keeps its place in the order.
+            for (tag, record) in &mut records {
+                record.moved_at_ms = view.push_time_ms(&repository, tag, record)?;
+            }
+            Ok(records)
+        };
         let Some(selection) = filter.select(limit, MAX_TAGS_READ, read)? else {
             return Ok(None);
         };

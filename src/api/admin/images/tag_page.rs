@@ -92,6 +92,8 @@ impl TagPage<'_> {
             let Some(media_type) = view.media_type(&digest)? else {
                 continue;
             };
+            let pushed_at_ms = view.push_time_ms(repository, &tag, &record)?;
+            let pushed_by = view.pusher(repository, &tag, &record)?;
             let mut row = ImageRow {
                 repository: repository.to_string(),
                 tag,
@@ -99,8 +101,9 @@ impl TagPage<'_> {
                 media_type,
                 bytes: image.as_ref().map(Image::bytes),
                 platforms: Vec::new(),
-                pushed_at_ms: record.moved_at_ms,
-                pushed_by: record.actor,
+                artifact_type: None,
+                pushed_at_ms,
+                pushed_by,
                 complete_in: Vec::new(),
                 pulled_at_ms: None,
                 badges: None,
@@ -108,6 +111,8 @@ impl TagPage<'_> {
             let mut config = None;
             if !self.is_brief {
                 (row.platforms, config) = self.platforms_of(repository, &digest)?;
+                let manifest = view.manifest_record(&digest)?.unwrap_or_default();
+                row.artifact_type = Some(manifest.artifact_type).filter(|name| !name.is_empty());
                 if image.is_some() {
                     let pulled_at_ms = view.last_pull_ms(repository, &digest)?;
                     row.pulled_at_ms = (pulled_at_ms > 0).then_some(pulled_at_ms);

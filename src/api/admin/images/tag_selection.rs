@@ -100,12 +100,13 @@ impl TagFilter {
                 let key = (self.order.rank(record.push_time_ms()), tag);
                 if self.after.as_ref().is_none_or(|after| key > *after) && self.matches(&key.1) {
                     page.insert(key, record);
-                    if page.len() > limit {
+                    // One more record shows that there is a next page.
+                    if page.len() > limit + 1 {
                         page.pop_last();
                     }
                 }
             }
-            if position.is_none() || (is_by_name && (page.len() == limit || read_count >= max_read))
+            if position.is_none() || (is_by_name && (page.len() > limit || read_count >= max_read))
             {
                 break position;
             }
@@ -113,10 +114,10 @@ impl TagFilter {
                 return Ok(None);
             }
         };
-        if page.len() == limit
-            && let Some(((_, tag), record)) = page.last_key_value()
-        {
-            next = Some(self.cursor(tag, record.push_time_ms()));
+        if page.len() > limit {
+            page.pop_last();
+            let last = page.last_key_value();
+            next = last.map(|((_, tag), record)| self.cursor(tag, record.push_time_ms()));
         }
         let records = page.into_iter().map(|((_, tag), record)| (tag, record));
         Ok(Some(Selection {
@@ -198,6 +199,20 @@ mod tests {
                 check(TagOrder::Oldest, &expected);
                 expected.sort_by_key(|n| std::cmp::Reverse(pushed_at_ms(*n)));
                 check(TagOrder::Newest, &expected);
+            }
+        }
+    }
+
+    #[test]
+    fn full_last_page_has_no_cursor() {
+        for order in [TagOrder::Name, TagOrder::Newest] {
+            let filter = TagFilter::new("", order, None).unwrap();
+            for (count, limit) in [(50, 50), (51, 50), (1000, 1000), (1001, 1000)] {
+                let page = Tags::new(count)
+                    .select(&filter, limit, MAX_TAGS_READ)
+                    .unwrap();
+                assert_eq!(page.records.len(), limit);
+                assert_eq!(page.next.is_some(), count > limit, "{count} tags");
             }
         }
     }

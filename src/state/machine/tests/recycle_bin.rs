@@ -11,6 +11,7 @@ use proptest::prelude::{Strategy, any, prop_oneof};
 use crate::state::machine::tests::gc::tick;
 use crate::state::machine::tests::policies::{set, tag_of};
 use crate::state::machine::tests::replica::*;
+use crate::state::query::deletion::latest::DeletionFilter;
 
 fn delete(m: u8) -> Body {
     Body::DeleteManifest(pb::DeleteManifest {
@@ -182,6 +183,93 @@ fn restores_image_with_tags_and_referrers() {
     assert!(view.is_blob_linked(&name("a"), &digest(1)).unwrap());
     assert_eq!(view.binned_of(&name("a")).unwrap(), []);
     assert_eq!(view.deleted_tags(&name("a")).unwrap(), []);
+}
+
+#[test]
+fn undeleted_tag_reports_its_original_push() {
+    let mut replica = Replica::new();
+    let push_at = |pushed_at_ms| {
+        put(pb::PutManifest {
+            pushed_at_ms,
+            actor: "ann".into(),
+            ..push("a", 100, &["v1"], &[1])
+        })
+    };
+    let restore_at = |at_ms, how: &str| {
+        let Body::Restore(command) = restore(&[], &[("v1", 100, None)]) else {
+            unreachable!()
+        };
+        Body::Restore(pb::Restore {
+            at_ms,
+            actor: "bob".into(),
+            how: how.into(),
+            ..command
+        })
+    };
+    let reported = |replica: &Replica| {
+        let (view, repository) = (replica.view(), name("a"));
+        let record = view.tag_record(&repository, &"v1".parse().unwrap());
+        let record = record.unwrap().unwrap();
+        let at_ms = view.push_time_ms(&repository, "v1", &record).unwrap();
+        (at_ms, view.pusher(&repository, "v1", &record).unwrap())
+    };
+    replica.propose(1, push_at(1000));
+    for at_ms in [2000, 3000] {
+        replica.propose(1, delete_tag("a", "v1"));
+        replica.propose(1, restore_at(at_ms, "restore"));
+        assert_eq!(reported(&replica), (1000, "ann".into()));
+    }
+    replica.propose(1, push_at(4000));
+    assert_eq!(reported(&replica), (4000, "ann".into()), "a push renews it");
+    replica.propose(1, delete_tag("a", "v1"));
+    replica.propose(1, restore_at(5000, "rollback"));
+    assert_eq!(reported(&replica), (5000, "bob".into()));
+}
+
+#[test]
+fn lists_latest_deletions_first_across_pages() {
+    let mut replica = Replica::new();
+    replica.propose(1, put(push("a", 100, &["v1", "latest"], &[1])));
+    for (m, tag) in [(101, "pr-1"), (102, "PR-2"), (103, "rc")] {
+        replica.propose(1, put(push("a", m, &[tag], &[1])));
+    }
+    replica.propose(1, put(push("hidden", 104, &["pr-9"], &[1])));
+    for body in [
+        delete(102),
+        delete_tag("a", "latest"),
+        delete_manifest("hidden", 104),
+        delete(103),
+        delete(101),
+    ] {
+        replica.propose(1, body);
+    }
+    let pages = |repository: Option<&str>, search: &str| {
+        let mut filter = DeletionFilter {
+            repository: repository.map(name),
+            search: search.into(),
+            after: None,
+        };
+        let (view, mut pages) = (replica.view(), Vec::new());
+        loop {
+            let found = view.latest_deletions(&filter, 2, |name| Ok(name.as_str() == "a"));
+            let (rows, next) = found.unwrap();
+            assert!(
+                rows.iter()
+                    .all(|row| row.is_image_kept == (row.tags == ["latest"]))
+            );
+            pages.push(Vec::from_iter(rows.into_iter().flat_map(|row| row.tags)).join(" "));
+            let Some(next) = next else { return pages };
+            filter.after = Some(DeletionFilter::parse_cursor(&next).unwrap());
+        }
+    };
+    assert_eq!(pages(Some("a"), ""), ["pr-1 rc", "latest PR-2"]);
+    assert_eq!(pages(None, ""), ["pr-1 rc", "PR-2"]);
+    assert_eq!(pages(Some("a"), "pr-"), ["pr-1 PR-2"]);
+    assert_eq!(pages(None, "a:rc"), ["rc"]);
+    let full = digest(103).to_string();
+    assert_eq!(pages(Some("a"), &full), ["rc"]);
+    assert_eq!(pages(Some("a"), &full[7..19]), ["rc"]);
+    assert_eq!(pages(Some("hidden"), ""), [""]);
 }
 
 #[test]

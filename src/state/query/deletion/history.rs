@@ -10,6 +10,7 @@ use crate::db::decode::invalid;
 use crate::model::oci::{Digest, RepositoryName, Tag};
 use crate::model::proto::state::v1 as pb;
 use crate::state::keys::{self, Proto, Row};
+use crate::state::machine::images::provenance::{Provenance, tagged_at_ms};
 use crate::state::query::view::View;
 
 /// A deleted tag and its last digest.
@@ -54,6 +55,52 @@ impl View {
         let found = self.all(&prefix)?;
         let records = found.iter().rev();
         records.map(|(_, value)| value.decode()).collect()
+    }
+
+    /// Returns when a tag was pushed. The record of an undeleted tag has the time of the undelete.
+    pub(crate) fn push_time_ms(
+        &self,
+        repository: &RepositoryName,
+        tag: &str,
+        record: &pb::TagRecord,
+    ) -> io::Result<u64> {
+        if record.how != "restore" {
+            return Ok(record.moved_at_ms);
+        }
+        // Unlike the history, this time includes later pushes of the same digest.
+        if Provenance::of_tag(record) == Provenance::Pushed
+            && let Some(at_ms) = tagged_at_ms(record)
+        {
+            return Ok(at_ms);
+        }
+        let push = self.push_before_undelete(repository, tag, record)?;
+        Ok(push.map_or(record.moved_at_ms, |push| push.moved_at_ms))
+    }
+
+    /// Returns who pushed a tag. The record of an undeleted tag names who undeleted it.
+    pub(crate) fn pusher(
+        &self,
+        repository: &RepositoryName,
+        tag: &str,
+        record: &pb::TagRecord,
+    ) -> io::Result<String> {
+        let push = self.push_before_undelete(repository, tag, record)?;
+        Ok(push.map_or_else(|| record.actor.clone(), |push| push.actor))
+    }
+
+    /// Returns the push or rollback that gave an undeleted tag its digest, if the history has it.
+    fn push_before_undelete(
+        &self,
+        repository: &RepositoryName,
+        tag: &str,
+        record: &pb::TagRecord,
+    ) -> io::Result<Option<pb::TagRecord>> {
+        if record.how != "restore" {
+            return Ok(None);
+        }
+        let history = self.tag_history(repository, &tag.parse().map_err(invalid)?)?;
+        let mut entries = history.into_iter();
+        Ok(entries.find(|entry| entry.digest == record.digest && entry.how != "restore"))
     }
 
     /// Returns the tags whose latest history entry is a deletion.

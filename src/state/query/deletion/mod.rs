@@ -5,6 +5,7 @@ pub(super) mod deletions;
 pub(super) mod gc;
 pub(super) mod history;
 pub(crate) mod in_use;
+pub(crate) mod latest;
 pub(super) mod pulls;
 pub(super) mod recycle_bin;
 pub(crate) mod reports;

@@ -1,0 +1,1 @@
+// Lists the recycle bin.
