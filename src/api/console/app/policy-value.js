@@ -18,6 +18,7 @@ const CONTROLS = {
   copies: { choices: { ...REGION_COUNTS.choices, all: 'All regions' } },
   visibility: { choices: { private: 'Private', public: 'Public: anyone can pull' } },
   immutable: { choices: { false: 'No tags', true: 'All tags' }, custom: { option: 'Tags that match patterns', label: 'Patterns', placeholder: 'v*,release-*' } },
+  frozen: { choices: { true: 'Frozen: refuse pushes and deletions', false: 'Not frozen' } },
   quota: { choices: { none: 'No limit' }, custom: { option: 'Limit storage', label: 'Size', units: ['GB', 'TB', 'MB', 'GiB', 'TiB', 'MiB'] } },
   bin: { choices: { none: 'No recycle bin' }, custom: { option: 'Keep deleted images for a number of days', label: 'Days', units: ['d'] } },
   untagged: { choices: { keep: 'Never' }, custom: { option: 'After a number of days', label: 'Days', units: ['d'] } },

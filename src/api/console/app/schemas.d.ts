@@ -327,8 +327,10 @@ export type DeleteReport = {
 };
 
 export type DeletionPreview = {
+  expiring_tags: number;
   first_run_at_ms: number | null;
   items: Array<PlannedDeletion>;
+  kept: Array<KeptTag>;
   needs_confirmation: boolean;
   tags: number | null;
   total_tags: number;
@@ -1032,6 +1034,12 @@ export type Place = {
 export type Placed = {
   place: Place | null;
   region: string;
+};
+
+export type KeptTag = {
+  reference: string;
+  rule: string;
+  until_ms: number | null;
 };
 
 export type PlannedDeletion = {
