@@ -38,8 +38,8 @@ export function setParams(changes, isStep = false) {
 }
 
 /**
- * A text field for the parameter `name`. A change returns the list whose pages are in the parameter `pager` to its first page.
- * @param {{ label: string, name: string, pager?: string, placeholder?: string }} props
+ * A text field for the parameter `name`. A change returns each list whose pages are in a parameter `pager` to its first page.
+ * @param {{ label: string, name: string, pager?: string | string[], placeholder?: string }} props
  */
 export function SearchField({ label, name, pager = 'page', placeholder }) {
   const value = param(name);
@@ -56,7 +56,8 @@ export function SearchField({ label, name, pager = 'page', placeholder }) {
     const { path } = readAddress();
     setTyped(text);
     clearTimeout(timer.current);
-    timer.current = setTimeout(() => path === readAddress().path && setParams({ [name]: lastSet.current = text.trim(), [pager]: '' }), SEARCH_DELAY_MS);
+    const firstPages = Object.fromEntries([pager].flat().map(pages => [pages, '']));
+    timer.current = setTimeout(() => path === readAddress().path && setParams({ [name]: lastSet.current = text.trim(), ...firstPages }), SEARCH_DELAY_MS);
   };
   return html`<label>${label}<input type="search" value=${typed} onInput=${onInput} placeholder=${placeholder}
     autocomplete="off" autocapitalize="off" spellcheck=${false} /></label>`;
