@@ -241,6 +241,8 @@ login  POST   /session
 login  DELETE /session
 login  GET    /accounts
 login  GET    /groups
+login  GET    /access/{*name}                        /access/acme/app
+prefix POST   /access-plan
 login  GET    /images
 login  GET    /repositories
 login  GET    /search
@@ -468,6 +470,9 @@ fn body(method: &str, path: &str) -> Value {
         }
         ("PUT", "/api/v1/backup") => json!({"age_ms": 0, "with_blobs": true}),
         ("PUT", "/api/v1/groups/made") => json!({}),
+        ("POST", "/api/v1/access-plan") => {
+            json!({"change": "grant", "group": "devs", "grant": "acme/x:pull"})
+        }
         ("POST", "/api/v1/deletions") => json!({"name": "acme/app", "plan": "outdated"}),
         ("PUT", "/api/v1/in-use/prod") => json!({"images": ["acme/app:v1"]}),
         ("PUT", "/api/v1/in-use/prod/running") => json!({"images": [], "addresses": []}),

@@ -48,6 +48,7 @@ pub(super) fn all_routes() -> Vec<Route> {
         vec![route::<GetOpenApi, _>(openapi_document)],
         accounts::account::routes(),
         accounts::audit::routes(),
+        accounts::checks::routes(),
         accounts::groups::routes(),
         accounts::networks::routes(),
         accounts::providers::routes(),

@@ -1,12 +1,12 @@
 //! The endpoints for sessions, accounts, groups, identity providers, signing keys and the audit log.
 
-use crate::api::endpoints::parameters::parameter;
+use crate::api::endpoints::parameters::{parameter, repository};
 use crate::api::types::{
-    Account, AccountNetworks, Accounts, AuditLog, AuditLogQuery, Changed, ConsentQuery,
-    CreatedAccount, DeviceAnswer, DeviceCode, DeviceRequest, GrantOf, Groups, KeyRotationQuery,
-    Made, NewAccount, NewExpiry, NewGroup, NewPassword, Provider, ProviderOfAccount,
-    ProviderRequest, ProviderTest, Providers, RevocationQuery, Rotation, Session, SignInChoices,
-    SigningKeys, WhoAmI, WithEffects,
+    AccessChange, AccessCheck, AccessCheckQuery, AccessPlan, Account, AccountNetworks, Accounts,
+    AuditLog, AuditLogQuery, Changed, ConsentQuery, CreatedAccount, DeviceAnswer, DeviceCode,
+    DeviceRequest, GrantOf, Groups, KeyRotationQuery, Made, NewAccount, NewExpiry, NewGroup,
+    NewPassword, Provider, ProviderOfAccount, ProviderRequest, ProviderTest, Providers,
+    RevocationQuery, Rotation, Session, SignInChoices, SigningKeys, WhoAmI, WithEffects,
 };
 use crate::model::endpoint::{Access, Parameter, endpoints};
 
@@ -29,6 +29,7 @@ const LIMIT_ACCOUNT: Access = Access::Custom(
     "Requires the permission to manage the account. Without `*:admin`, the networks must lie within \
      those of the caller.",
 );
+const PLAN_CHANGE: Access = Access::Custom("Requires the permission to make the change.");
 const READ_AUDIT: Access = Access::Custom(
     "Requires the `*:admin` permission. If the `delegate` policy includes `audit`, a prefix \
      administrator gets the entries about the prefix.",
@@ -221,6 +222,21 @@ endpoints! {
         path: { name: GROUP, account: USER },
         response: Changed,
         errors: [404],
+    }
+
+    CheckAccess: GET "/api/v1/access/{*name}" {
+        summary: "List the accounts that have a permission on a repository",
+        access: Access::Authenticated,
+        path: { name: repository("team/app") },
+        query: AccessCheckQuery,
+        response: AccessCheck,
+    }
+    PlanAccessChange: POST "/api/v1/access-plan" {
+        summary: "Show what a change of access would do, without making it",
+        access: PLAN_CHANGE,
+        body: AccessChange,
+        response: AccessPlan,
+        errors: [404, 409],
     }
 
     ListProviders: GET "/api/v1/providers" {

@@ -63,6 +63,20 @@ pub struct Account {
     /// For a CI identity with sessions, how long a login lasts.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub session_seconds: Option<u64>,
+    /// What the caller may change. Absent in the responses of older nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allowed: Option<AllowedChanges>,
+}
+
+/// The changes of an account or group that lie within the caller's authority.
+#[derive(Clone, Debug, PartialEq, Serialize, Deserialize, JsonSchema)]
+pub struct AllowedChanges {
+    /// Whether the caller may limit, renew and remove the account, or change the members of the group.
+    pub manage: bool,
+    /// The patterns of the grants that the caller may replace.
+    pub edit: Vec<String>,
+    /// The patterns of the grants that the caller may revoke.
+    pub revoke: Vec<String>,
 }
 
 /// Request body of `PUT /api/v1/accounts/NAME`. The request fails with 409 if the name is already in use.
@@ -201,6 +215,9 @@ pub struct Group {
     pub name: String,
     pub grants: Vec<Grant>,
     pub members: Vec<String>,
+    /// What the caller may change. Absent in the responses of older nodes.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub allowed: Option<AllowedChanges>,
 }
 
 /// Request body of `PUT /api/v1/groups/NAME`.
@@ -209,6 +226,113 @@ pub struct Group {
 pub struct NewGroup {
     #[serde(default)]
     pub grants: Vec<GrantOf>,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct AccessCheckQuery {
+    /// `pull` (default), `push`, `delete` or `admin`
+    pub permission: Option<String>,
+}
+
+/// Who has a permission on a repository. Response of `GET /api/v1/access/REPOSITORY`.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct AccessCheck {
+    /// The accounts that have a grant of the permission, including those that cannot use it.
+    pub accounts: Vec<AccessHolder>,
+    /// If false, only the caller's own grants and those that it administers are considered.
+    pub is_complete: bool,
+    /// Whether anyone can pull without credentials.
+    pub is_public: bool,
+    /// The networks from which anyone can pull; null unless the caller administers the repository's policies.
+    pub anonymous_from: Option<Vec<String>>,
+    /// Why the repository refuses the action to every account, such as a freeze.
+    pub obstacle: Option<String>,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct AccessHolder {
+    pub name: String,
+    /// Account type: `user`, `token` (robot account), `key` (access key) or `ci`.
+    pub kind: String,
+    /// For an access key, the user that the key acts as.
+    pub owner: Option<String>,
+    pub sources: Vec<GrantSource>,
+    /// Why the account cannot use the grant; null if it can.
+    pub obstacle: Option<String>,
+    /// The conditions under which the account can use the grant, such as its networks.
+    pub limits: Vec<String>,
+}
+
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct GrantSource {
+    /// The group that has the grant; null for a grant of the account or of a key's owner.
+    pub group: Option<String>,
+    pub grant: Grant,
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, Serialize, Deserialize, JsonSchema)]
+#[serde(rename_all = "kebab-case")]
+pub(crate) enum AccessChangeKind {
+    Grant,
+    Revoke,
+    Join,
+    Leave,
+    Limit,
+    RemoveAccount,
+    RemoveProvider,
+}
+
+/// Request body of `POST /api/v1/access-plan`.
+#[derive(Serialize, Deserialize, JsonSchema)]
+#[serde(deny_unknown_fields)]
+pub(crate) struct AccessChange {
+    pub change: AccessChangeKind,
+    /// The account to change. `grant` and `revoke` take either this or `group`.
+    #[serde(default)]
+    pub account: String,
+    /// The group to change, join or leave.
+    #[serde(default)]
+    pub group: String,
+    /// For `grant`, the permissions, such as `team/*:pull,push`.
+    #[serde(default)]
+    pub grant: String,
+    /// For `grant`, the time from now until it expires.
+    #[serde(default)]
+    pub expires_in_seconds: Option<u64>,
+    /// For `revoke`, the pattern of the grant.
+    #[serde(default)]
+    pub pattern: String,
+    /// For `limit`, the account's networks; empty for no limit.
+    #[serde(default)]
+    pub from: Vec<String>,
+    /// For `remove-provider`, the identity provider.
+    #[serde(default)]
+    pub provider: String,
+}
+
+/// What a change of access would do. The lists of grants are empty unless it changes a grant or a membership.
+#[derive(Serialize, Deserialize, JsonSchema)]
+pub(crate) struct AccessPlan {
+    /// The grant for the same pattern that a new grant replaces.
+    pub replaced: Option<Grant>,
+    /// The effective permissions of the account or group after the change.
+    pub permissions: Vec<Grant>,
+    pub gained: Vec<Grant>,
+    pub lost: Vec<Grant>,
+    /// Permissions that last longer, with their new expiry.
+    pub extended: Vec<Grant>,
+    /// Permissions that end sooner, with their old expiry.
+    pub shortened: Vec<Grant>,
+    /// If false, only the caller's own grants and those that it administers are considered.
+    pub is_complete: bool,
+    /// For `join` and `leave`, whether the user is a member now.
+    pub was_member: Option<bool>,
+    /// For `join` and `leave`, whether the user is a member afterward, possibly through an identity provider.
+    pub is_member: Option<bool>,
+    /// The patterns on which the caller's own admin permission ends, or ends sooner.
+    pub lost_admin: Vec<String>,
+    pub warnings: Vec<String>,
 }
 
 /// The name of the changed resource and the Raft log index of the change.

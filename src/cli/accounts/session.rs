@@ -332,17 +332,8 @@ fn replacement(before: &[types::Grant], text: &str) -> Option<(String, Option<St
         .iter()
         .find(|it| it.pattern == new.pattern.to_string())?;
     let rights: Rights = old.rights.join(",").parse().ok()?;
-    let is_lost = |name: &&String| name.parse().is_ok_and(|it| !new.rights.has(it));
-    let lost = Vec::from_iter(old.rights.iter().filter(is_lost).map(String::as_str)).join(",");
     let was_valid = old.expires_at_ms.is_none_or(|at_ms| at_ms > wall_ms());
-    let loss = (was_valid && !lost.is_empty()).then(|| {
-        let both = format!("{}:{}", new.pattern, rights | new.rights);
-        format!(
-            "this removes the permission {lost} on {}; to keep it, grant {}",
-            new.pattern,
-            output::quoted(&both)
-        )
-    });
+    let loss = new.replacement_warning(rights).filter(|_| was_valid);
     Some((grants(std::slice::from_ref(old)), loss))
 }
 

@@ -66,6 +66,16 @@ impl Rights {
     pub(crate) fn has_any(self, other: Rights) -> bool {
         self.0 & other.0 != 0
     }
+
+    /// Returns the permissions of this set that `other` lacks. [`Rights::ADMIN`] counts as one.
+    pub(crate) fn beyond(self, other: Rights) -> Rights {
+        let rest = Rights(self.0 & !other.0);
+        if self.has(Rights::ADMIN) && !other.has(Rights::ADMIN) {
+            rest | Rights::ADMIN
+        } else {
+            rest
+        }
+    }
 }
 
 impl BitOr for Rights {
@@ -192,6 +202,17 @@ impl Grant {
         })
     }
 
+    /// Warns if this grant lacks some of the permissions `old` of the grant that it replaces.
+    pub(crate) fn replacement_warning(&self, old: Rights) -> Option<String> {
+        let (pattern, lost) = (&self.pattern, old.beyond(self.rights));
+        let both = old | self.rights;
+        (!lost.is_empty()).then(|| {
+            format!(
+                "this removes the permission {lost} on {pattern}; to keep it, grant '{pattern}:{both}'"
+            )
+        })
+    }
+
     /// Returns the access that both grants allow, if there is any.
     pub(crate) fn intersection(&self, other: &Grant) -> Option<Grant> {
         let pattern = if self.pattern.covers(&other.pattern) {
@@ -314,6 +335,21 @@ mod tests {
         assert_eq!(expand("apps/*:admin"), None);
         assert!("apps:pull-namespace".parse::<Grant>().is_err());
         assert!(!Rights::PULL_NAMESPACE.has_any(Rights::ADMIN));
+    }
+
+    #[test]
+    fn a_replacement_warns_of_the_permissions_that_it_lacks() {
+        for (old, new, lost) in [
+            ("pull,push", "pull", Some("push")),
+            ("push", "create", Some("overwrite")),
+            ("admin,report", "pull", Some("admin,report")),
+            ("pull,push", "admin", None),
+        ] {
+            let new: Grant = format!("a/*:{new}").parse().unwrap();
+            let warning = new.replacement_warning(old.parse().unwrap());
+            let named = warning.as_deref().and_then(|text| text.split(' ').nth(4));
+            assert_eq!(named, lost, "{old}");
+        }
     }
 
     #[test]

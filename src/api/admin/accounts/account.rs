@@ -13,7 +13,8 @@ use axum::extract::{Path, State};
 use secrecy::{ExposeSecret, SecretString};
 
 use crate::api::admin::accounts::records::{
-    HINT, describe_grants, expiration_ms, invalid, kind_name, parse_grants, parse_kind,
+    HINT, allowed_changes, describe_grants, expiration_ms, invalid, kind_name, parse_grants,
+    parse_kind,
 };
 use crate::api::admin::accounts::{consent, networks};
 use crate::api::admin::call::{Api, ApiError, ApiResult, Body, Caller, QueryParams, Route, route};
@@ -29,6 +30,7 @@ use crate::model::access::{AccountName, Grant};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::AccountKind;
 use crate::model::proto::state::v1::command::Body as Command;
+use crate::state::machine::access::accounts::CallerAuthority;
 use crate::state::query::View;
 use crate::state::query::accounts::Account;
 use crate::util::budget::Budget;
@@ -91,7 +93,11 @@ fn describe_account(
         .view()
         .account_networks(account.name.as_str())?;
     let session_seconds = api.metadata.view().ci_session(account.name.as_str())?;
+    let authority = CallerAuthority::of(Some(&caller.authority()));
+    let manage = authority.can_manage(account.name.as_str(), record);
+    let accepts_grants = manage || record.kind() == AccountKind::User;
     let account = types::Account {
+        allowed: Some(allowed_changes(caller, &grants, manage, accepts_grants)),
         name: account.name.to_string(),
         kind: kind_name(record.kind()).to_owned(),
         grants: describe_grants(&grants),

@@ -9,7 +9,9 @@ use axum::Json;
 use axum::extract::{Path, Query, State};
 
 use crate::api::admin::accounts::consent;
-use crate::api::admin::accounts::records::{describe_grants, invalid, parse_grant, parse_grants};
+use crate::api::admin::accounts::records::{
+    allowed_changes, describe_grants, invalid, parse_grant, parse_grants,
+};
 use crate::api::admin::call::{Api, ApiResult, Body, Caller, QueryParams, Route, route};
 use crate::api::endpoints;
 use crate::api::types::{Changed, ConsentQuery, GrantOf, Group, Groups, NewGroup, RevocationQuery};
@@ -17,6 +19,7 @@ use crate::model::access::{Grant, Pattern};
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::command::Body as Command;
 use crate::state::View;
+use crate::state::machine::access::accounts::CallerAuthority;
 
 pub fn routes() -> Vec<Route> {
     vec![
@@ -42,6 +45,7 @@ async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Groups> {
             names.push(account.name.to_string());
         }
     }
+    let authority = CallerAuthority::of(Some(&caller.authority()));
     let mut groups = Vec::new();
     for group in view.groups()? {
         let name = group.name.to_string();
@@ -53,12 +57,14 @@ async fn list(State(api): State<Api>, caller: Caller) -> ApiResult<Groups> {
         // they administer.
         let is_fully_visible = is_member || caller.is_global_admin();
         let mut grants = group.record.grants;
+        let manage = authority.covers_all(&grants);
         grants.retain(|grant| is_fully_visible || caller.is_admin_of_grant(grant));
         if is_fully_visible || !grants.is_empty() {
             groups.push(Group {
                 name,
                 grants: describe_grants(&grants),
                 members,
+                allowed: Some(allowed_changes(&caller, &grants, manage, manage)),
             });
         }
     }

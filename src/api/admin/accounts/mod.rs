@@ -3,6 +3,7 @@
 
 pub mod account;
 pub mod audit;
+pub mod checks;
 mod consent;
 pub mod groups;
 pub mod networks;

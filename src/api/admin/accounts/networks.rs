@@ -17,7 +17,7 @@ use crate::model::proto::state::v1::command::Body as Command;
 use crate::state::View;
 use crate::state::query::access::extent::Extent;
 
-const ACTION: &str = "account-limit";
+pub(super) const ACTION: &str = "account-limit";
 
 pub fn routes() -> Vec<Route> {
     vec![route::<endpoints::LimitAccount, _>(limit)]
@@ -69,6 +69,23 @@ pub(super) fn command(
     (set, detail)
 }
 
+/// Returns the warnings about limiting the account `name` to `networks`.
+pub(super) fn effects(
+    api: &Api,
+    caller: &Caller,
+    name: &str,
+    networks: Option<Networks>,
+) -> Result<Vec<String>, ApiError> {
+    let old = Extent::of_networks(api.metadata.view().account_networks(name)?);
+    let mut effects = Vec::from_iter(
+        networks
+            .iter()
+            .flat_map(|networks| caller.proxy_warnings(networks)),
+    );
+    effects.extend(Extent::of_networks(networks).warning(&old));
+    Ok(effects)
+}
+
 async fn limit(
     State(api): State<Api>,
     query: QueryParams<ConsentQuery>,
@@ -88,13 +105,7 @@ async fn limit(
         )
     };
     detail += &consent::require(&api, &caller, query, check).await?;
-    let old = Extent::of_networks(api.metadata.view().account_networks(&name)?);
-    let mut effects = Vec::from_iter(
-        networks
-            .iter()
-            .flat_map(|networks| caller.proxy_warnings(networks)),
-    );
-    effects.extend(Extent::of_networks(networks).warning(&old));
+    let effects = effects(&api, &caller, &name, networks)?;
     let index = caller
         .commit(ACTION, &name, detail, Command::SetNetworks(set))
         .await?;

@@ -1,8 +1,8 @@
 //! Converts account kinds, expirations and grants between their API and stored forms.
 
-use crate::api::admin::call::ApiError;
+use crate::api::admin::call::{ApiError, Caller};
 use crate::api::types;
-use crate::api::types::GrantOf;
+use crate::api::types::{AllowedChanges, GrantOf};
 use crate::model::access::Grant;
 use crate::model::proto::state::v1 as pb;
 use crate::model::proto::state::v1::AccountKind;
@@ -59,6 +59,28 @@ pub fn parse_grant(request: &GrantOf, now_ms: u64) -> Result<Grant, ApiError> {
 pub fn parse_grants(requests: &[GrantOf], now_ms: u64) -> Result<Vec<Grant>, ApiError> {
     let parse = |request| parse_grant(request, now_ms);
     requests.iter().map(parse).collect()
+}
+
+/// Returns what the caller may change about an account or group that has the visible `grants`.
+pub(super) fn allowed_changes(
+    caller: &Caller,
+    grants: &[pb::GrantRecord],
+    manage: bool,
+    accepts_grants: bool,
+) -> AllowedChanges {
+    let administered = grants
+        .iter()
+        .filter(|grant| caller.is_admin_of_grant(grant));
+    let revoke = Vec::from_iter(administered.map(|grant| grant.pattern.clone()));
+    AllowedChanges {
+        manage,
+        edit: if accepts_grants {
+            revoke.clone()
+        } else {
+            Vec::new()
+        },
+        revoke,
+    }
 }
 
 /// Converts stored grants to their API form, and skips any that do not parse.

@@ -243,7 +243,7 @@ impl Caller {
     }
 
     /// Fails with 403, and audits the denial of `action`, unless the caller administers anything.
-    pub(super) fn require_any_admin(&self, action: &str) -> Result<(), ApiError> {
+    pub(crate) fn require_any_admin(&self, action: &str) -> Result<(), ApiError> {
         self.require(!self.administers.is_empty(), action, "admin")
     }
 

@@ -89,7 +89,7 @@ impl CallerAuthority {
 
     /// Returns whether the caller administers every grant. Only a registry administrator covers an
     /// empty list, or the `report` permission.
-    pub(super) fn covers_all(&self, records: &[pb::GrantRecord]) -> bool {
+    pub(crate) fn covers_all(&self, records: &[pb::GrantRecord]) -> bool {
         let is_covered = |record: &pb::GrantRecord| {
             !Rights::from_bits(record.rights).has(Rights::REPORT)
                 && record
@@ -110,7 +110,7 @@ impl CallerAuthority {
     }
 
     /// Returns whether the caller may create, rotate and remove the account.
-    pub(super) fn can_manage(&self, name: &str, record: &pb::AccountRecord) -> bool {
+    pub(crate) fn can_manage(&self, name: &str, record: &pb::AccountRecord) -> bool {
         match record.kind() {
             _ if self.registry_admin => true,
             pb::AccountKind::Token => self.covers_all(&record.grants),

@@ -1,6 +1,6 @@
 //! Commands for accounts, groups, identity providers and network rules.
 
-pub(super) mod accounts;
+pub(crate) mod accounts;
 pub(super) mod administrators;
 pub(crate) mod authority;
 pub(super) mod delegation;

@@ -131,9 +131,9 @@ fn parse_grants(records: &[pb::GrantRecord]) -> Vec<Grant> {
 /// permissions, limited by its own grants.
 #[derive(Clone, Debug, Default)]
 pub struct Granted {
-    grants: Vec<Grant>,
+    pub(super) grants: Vec<Grant>,
     /// The grants of an access key, if it has any.
-    key_limits: Option<Vec<Grant>>,
+    pub(super) key_limits: Option<Vec<Grant>>,
 }
 
 /// Returns the union of the rights that `grants` give on the repository.
