@@ -40,6 +40,7 @@ const FILES: &[(&str, &[u8])] = &files! {
     "address.js" "dialog.js"
     "add-region.js" "region.js" "region-actions.js" "region-figures.js" "tolerance.js"
     "drill-report.js" "gc.js" "passes.js" "scrub.js"
+    "access-check.js" "access-plan.js"
     "vendor/preact-htm.js"
 };
 

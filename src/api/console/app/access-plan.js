@@ -1,0 +1,1 @@
+// Shows the server's account of what a change of access would do.
