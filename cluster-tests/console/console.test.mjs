@@ -192,7 +192,7 @@ test('a receiver is told of images, and its answer is shown', async () => {
   await go('webhooks');
   await act('Add webhook …', { Name: 'ci', 'Endpoint URL': `${cluster.url()}/v2/no-receiver` });
   const told = row('Webhooks', 'ci');
-  await told.getByText('ok', { exact: true }).waitFor();
+  await told.getByText('none yet', { exact: true }).waitFor();
   await cluster.manifest('shop/hooked', 'v1', { mediaType: 'application/vnd.oci.image.index.v1+json', manifests: [] });
   await told.getByText('up to 1 event pending').waitFor();
   const wraps = await told.locator('.response').evaluate(response => {
@@ -204,7 +204,7 @@ test('a receiver is told of images, and its answer is shown', async () => {
   const tested = await act('Test', {}, told);
   await tested.getByText('Delivery failed').waitFor();
   await button('Close', tested).click();
-  await act('Replay', { 'From event': '1' }, told);
+  await button('Close', await act('Replay', { 'From event': '1' }, told)).click();
   await act('Remove', {}, told);
   await page.getByText('No webhooks yet.').waitFor();
 
@@ -214,14 +214,16 @@ test('a receiver is told of images, and its answer is shown', async () => {
 });
 
 test('another registry is added, tried and removed', async () => {
+  // The cluster reserves this port, but no node listens on it.
+  const unused = cluster.url(REGIONS.length);
   await go('upstreams');
-  await act('Add upstream …', { Registry: 'http://127.0.0.1:9', 'Local prefix': 'near' });
+  await button('Close', await act('Add upstream …', { Registry: unused, 'Local prefix': 'near' })).click();
   const near = row('Upstreams', 'near');
-  await near.getByText('127.0.0.1:9').waitFor();
+  await near.getByText(new URL(unused).host).first().waitFor();
   const told = await act('Test', {}, near);
   await told.getByText('is unavailable').waitFor();
   await button('Close', told).click();
-  await act('Remove …', {}, near);
+  await button('Close', await act('Remove …', {}, near)).click();
   await near.waitFor({ state: 'detached' });
 });
 
