@@ -180,7 +180,7 @@ export function adminTests({ current, go, row, button, act, remember }) {
     await go('replication');
     // Runs fail, because the rule has no credentials for this cluster.
     await act('Add rule …', { 'Rule name': 'vendor', 'Remote registry': `${cluster.url()}/lab/app`, 'Local prefix': 'vendor', Exclude: 'a/*, b/*' });
-    await act('Run …', {}, rule);
+    await button('Close', await act('Run …', {}, rule)).click();
     await rule.getByText('failed', { exact: true }).waitFor();
     await rule.getByText('not in sync').click();
     assert.ok(await rule.getByRole('cell').evaluateAll(cells => cells.every(cell => cell.scrollWidth <= cell.clientWidth)), 'an error overflows its cell');
@@ -246,7 +246,7 @@ export function adminTests({ current, go, row, button, act, remember }) {
     await go('upstreams');
     await act('Remove …', {}, row('Upstreams', 'spare'));
     await row('Upstreams', 'spare').waitFor({ state: 'detached' });
-    await page.getByRole('region', { name: 'Warnings' }).getByText('<b>3</b> images become deletable').waitFor();
+    await page.getByRole('dialog').getByText('<b>3</b> images become deletable').waitFor();
     await accessible(page);
   });
 
