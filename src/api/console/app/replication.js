@@ -1,6 +1,6 @@
 // Lists, runs and edits replication rules.
 
-import { html, useState } from './vendor/preact-htm.js';
+import { html } from './vendor/preact-htm.js';
 import { ONLY_NEW, call, useLive } from './api.js';
 import { Action } from './dialog.js';
 import { Answer, Command, Table, Time, withCode } from './ui.js';
@@ -39,9 +39,10 @@ function changes(fields, before) {
     cron: fields.schedule === 'cron' ? text('cron') : '',
     user: text('user'), overwrite: Boolean(fields.overwrite), only_new: Boolean(fields.only_new),
   };
-  // The server removes the stored user when the remote changes, so a new password needs the user again.
+  // The server removes the stored user when the host changes. Naming the user again makes it require a password instead.
+  const needsUser = Boolean(after.user) && Boolean(fields.password || after.remote !== before.remote);
   return Object.entries(after).filter(([key, value]) =>
-    String(value || '') !== String(before[/** @type {keyof Settings} */ (key)] || '') || key === 'user' && fields.password);
+    String(value || '') !== String(before[/** @type {keyof Settings} */ (key)] || '') || key === 'user' && needsUser);
 }
 
 /** @param {ReturnType<typeof changes>} changed */
@@ -88,27 +89,28 @@ function Add({ done }) {
   /** @param {Fields} fields */
   const run = fields => save(fields.name.trim(), fields, DEFAULTS, ONLY_NEW);
   return html`<${Action} label="Add rule …" title="Add replication rule" command=${command} run=${run} done=${done}>${(/** @type {Fields} */ fields) => html`
-    <label>Rule name<input name="name" required autocomplete="off" autocapitalize="off" /></label>
+    <label>Rule name<input name="name" required pattern=".*\\w.*" title="Use a-z, 0-9 and dashes" autocomplete="off" autocapitalize="off" /></label>
     <label>Direction<select name="direction"><option value="import">Import</option><option value="export">Export</option></select></label>
     ${settingsFields(fields, DEFAULTS)}`}<//>`;
 }
 
 /** @param {{ rule: ReplicationRule, done: () => void }} props */
 function Actions({ rule, done }) {
-  // Polling must not change the values that the form is compared with.
-  const [before, setBefore] = useState(rule);
+  const subject = { ...rule, status: undefined };
   const { name, paused, direction } = rule, path = rulePath(name), toggle = paused ? 'Resume' : 'Pause';
   return html`<div class="buttons left">
-    <${Action} label="Run …" title="Run ${name} now" command=${sh`roadstead replication run ${name}`} done=${done}
-      run=${() => call('POST', `${path}/run`).then(() => null)}><p>The run starts as soon as a region is available.</p><//>
-    <${Action} label="${toggle} …" title="${toggle} ${name}" command=${sh`roadstead replication set ${name} --paused=${!paused}`} done=${done}
+    <${Action} label="Run …" title="Run ${name} now" subject=${subject} command=${sh`roadstead replication run ${name}`} done=${done}
+      run=${() => call('POST', `${path}/run`).then(() => html`<p>The run was requested. The table shows its progress and result.</p>`)}>
+      <p>The run starts as soon as a region is available.</p><//>
+    <${Action} label="${toggle} …" title="${toggle} ${name}" subject=${subject}
+      command=${sh`roadstead replication set ${name} --paused=${!paused}`} done=${done}
       run=${() => call('PUT', path, { paused: !paused }).then(() => null)}>
       <p>${paused ? 'The rule runs on its schedule again.' : 'Pausing suspends the schedule and cancels a run in progress.'}</p><//>
-    <${Action} label="Edit …" submitLabel="Save" title="Edit ${name}" opened=${() => setBefore(rule)} done=${done}
-      command=${(/** @type {Fields} */ fields) => sh`roadstead replication set ${name} ${options(changes(fields, before))}`}
-      run=${(/** @type {Fields} */ fields) => save(name, fields, before)}>
-      ${(/** @type {Fields} */ fields) => settingsFields({ ...fields, direction }, before)}<//>
-    <${Action} danger label="Remove …" title="Remove ${name}" command=${sh`roadstead replication remove ${name}`} done=${done}
+    <${Action} label="Edit …" submitLabel="Save" title="Edit ${name}" subject=${subject} done=${done}
+      command=${(/** @type {Fields} */ fields) => sh`roadstead replication set ${name} ${options(changes(fields, rule))}`}
+      run=${(/** @type {Fields} */ fields) => save(name, fields, rule)}>
+      ${(/** @type {Fields} */ fields) => settingsFields({ ...fields, direction }, rule)}<//>
+    <${Action} danger label="Remove …" title="Remove ${name}" subject=${subject} command=${sh`roadstead replication remove ${name}`} done=${done}
       run=${() => call('DELETE', path).then(() => null)}><p>A run in progress is canceled. Copied images are kept.</p><//></div>`;
 }
 
@@ -118,7 +120,7 @@ function status({ paused, status: { report, has_failed: hasFailed, is_overdue: i
   const badges = [[report.is_running, 'running', ''], [paused, 'paused', ''], [isOverdue, 'overdue', 'ill'], [hasFailed, 'failed', 'bad'],
     [succeededAt && !hasFailed && !report.is_running, 'succeeded', 'well']];
   return html`${badges.map(([applies, label, tone]) => Boolean(applies) && html`<span class="badge ${tone}">${label}</span>${' '}`)}
-    <div class="quiet">Last success: ${Time({ at: succeededAt })}</div>
+    <div class="quiet">Last success: ${succeededAt ? Time({ at: succeededAt }) : 'none yet'}</div>
     ${report.images > 0 && html`<div class="quiet">Copied ${number(report.copied)} of ${counted(report.images, 'image')} (${bytes(report.bytes)})</div>`}
     ${report.error && html`<p class="warning response">${withCode(report.error)}</p>`}
     ${report.different > 0 && html`<details><summary>${counted(report.different, 'image')} not in sync</summary>
