@@ -332,6 +332,7 @@ async fn tag_lists_have_large_and_brief_pages_on_request() {
             assert_eq!(full["complete_in"], json!(["r1"]));
             let mut expected = full.clone();
             expected["platforms"] = json!([]);
+            expected.as_object_mut().unwrap().remove("artifact_type");
             assert_eq!(*brief, expected);
         }
     }
