@@ -86,6 +86,9 @@ test('says which pushes are refused on purpose', () => {
   const drained = healthyStatus(['a', 'b', 'c']), limited = healthyStatus(['a']);
   addCondition(drained, 'region_draining', { region: 'a', pushes: 'no', cause: 'draining' });
   assert.equal(availability(drained), 'Pushes fail in a on purpose, but work in b and c. Pulls work.');
+  const frozen = healthyStatus(['a', 'b']);
+  addCondition(frozen, 'frozen', { severity: 'warning', pushes: 'no', cause: 'frozen' });
+  assert.equal(availability(frozen), 'Pushes are frozen in all regions. Pulls work.');
   limited.conditions.push({ code: 'quota_nearly_full', subject: 'prefix team' });
   assert.equal(availability(limited), 'Pushes work. Pulls work.');
   limited.conditions[0].cause = 'quota';

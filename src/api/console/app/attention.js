@@ -26,7 +26,8 @@ export function availability({ region = 'this region', writable, pushes, pulls, 
   // A freeze or a quota of one prefix does not change `pushes`.
   const refusing = conditions.filter(({ code, cause }) => code === 'frozen' || cause === 'quota');
   const exceptions = refusing.length ? `, except to ${list([...new Set(refusing.map(({ subject }) => subject.replace('prefix PREFIX', 'frozen prefixes')))])}` : '';
-  const intent = writable ? ' on purpose' : '';
-  return `${{ yes: `Pushes work${exceptions}`, degraded: 'Some pushes can fail', no: `Pushes fail in ${region}${intent}${elsewhere}` }[pushes]}. ${
+  const isFrozen = writable && conditions.some(condition => condition.code === 'frozen' && condition.pushes === 'no');
+  const failure = isFrozen ? 'Pushes are frozen in all regions' : `Pushes fail in ${region}${writable ? ' on purpose' : ''}${elsewhere}`;
+  return `${{ yes: `Pushes work${exceptions}`, degraded: 'Some pushes can fail', no: failure }[pushes]}. ${
     { yes: 'Pulls work', degraded: 'Some pulls fail', no: 'Pulls fail' }[pulls]}.`;
 }

@@ -10,6 +10,7 @@ import { bytes, counted, duration, list } from './words.js';
 
 /**
  * @import { Level } from './levels.js'
+ * @import { Condition } from './schemas.js'
  * @import { Status } from './status.js'
  */
 
@@ -36,6 +37,18 @@ function exceptions(status) {
   return affected.length ? `Requests to ${list(affected.map(({ name }) => name))} can fail. ` : '';
 }
 
+/**
+ * Lists conditions with their next steps, starting with those that stop requests. Alerts name the same page of the manual.
+ * @param {{ of: Condition[] }} props
+ */
+export function Conditions({ of: conditions }) {
+  const ordered = conditions.toSorted((a, b) => Number(stopsRequests(b)) - Number(stopsRequests(a)));
+  return ordered.length > 0 && html`<ul class="conditions" aria-label="Conditions">${ordered.map(condition => html`
+    <li><${LevelTag} level=${conditionLevel(condition)} /> <span>${withCode(condition.message)}
+      ${condition.next_step && html`<span class="next-step"><strong>Next step:</strong> ${withCode(condition.next_step)}
+        ${' '}<span class="quiet">See docs/reference/conditions.md#${condition.code}</span></span>`}</span></li>`)}</ul>`;
+}
+
 /** @param {{ status: Status, isAdmin?: boolean }} props */
 function Details({ status, isAdmin }) {
   const { regions, leader, failure_tolerance: tolerance, tolerance_caveats: caveats = [], repair } = status;
@@ -44,12 +57,10 @@ function Details({ status, isAdmin }) {
   const reason = describeIntolerance(status);
   const tolerates = tolerance ? `tolerates ${counted(tolerance, 'region failure')}${caveats.length ? `, but ${caveats.join(', and ')}` : ''}`
     : `cannot currently tolerate a region failure${reason && `, because ${reason}`}`;
-  const ordered = conditions.toSorted((a, b) => Number(stopsRequests(b)) - Number(stopsRequests(a)));
   return html`<p><strong>${availability(status)}</strong> ${exceptions(status)}${counted(regions.length, 'region')}, ${leadership}. The cluster ${tolerates}.
     ${!tolerance && isAdmin && html`${' '}<a href="#/risk">View the images at risk</a>`}</p>
     ${status.arbiter && html`<p>${describeArbiter(status.arbiter)}</p>`}
-    ${ordered.length > 0 && html`<ul class="conditions" aria-label="Conditions">${ordered.map(condition => html`
-      <li><${LevelTag} level=${conditionLevel(condition)} /> <span>${withCode(condition.message)}</span></li>`)}</ul>`}
+    <${Conditions} of=${conditions} />
     ${repair && html`<p>Replicating: ${counted(repair.blobs_left, 'blob')}, ${bytes(repair.bytes_left)},
       ${' '}${repair.eta_seconds == null ? 'time remaining unknown' : `${duration(repair.eta_seconds)} left`}.</p>`}`;
 }

@@ -176,7 +176,7 @@ function Outage({ live: { data: status, at, problem }, isOverview }) {
     const age = at ? `Last updated${status.region ? ` from ${status.region}` : ''} at ${new Date(at).toLocaleTimeString()}.` : '';
     return html`<${Failure} problem=${{ message: problem.message, next: `${problem.next ?? ''} ${age}` }} />`;
   }
-  if (isOverview || !status || status.healthy || status.pushes === 'yes' && status.pulls === 'yes') return null;
+  if (isOverview || !status || status.pushes === 'yes' && status.pulls === 'yes') return null;
   return html`<p class="problem" role="status"><${LevelTag} level="critical" /> <strong>${availability(status)}</strong>
     ${isStale(status, status.region) && ' This page may be out of date.'} <a href="#/regions">View the cluster status</a></p>`;
 }

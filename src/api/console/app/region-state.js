@@ -42,7 +42,7 @@ const hasCode = (conditions, codes) => conditions.some(({ code }) => codes.inclu
 const regionsOf = ({ subject }) => subject.match(/^region (.*)/)?.[1].split(', ') ?? [];
 
 /** @type {(name: string, status: Status) => Condition[]} */
-const conditionsAbout = (name, status) => status.conditions.filter(condition => regionsOf(condition).includes(name));
+export const conditionsAbout = (name, status) => status.conditions.filter(condition => regionsOf(condition).includes(name));
 
 /** @type {(region: Region, status: Status) => boolean} */
 const isRemote = ({ name }, { remote_regions: remote = {} }) => Object.hasOwn(remote, name);
