@@ -269,7 +269,9 @@ test('the keyboard is enough', async () => {
   await page.keyboard.press('Tab');
   assert.equal(await page.evaluate(() => document.activeElement.textContent), 'Skip to content');
   await page.keyboard.press('Enter');
-  await page.keyboard.press('Tab');
+  // The banner has a link to the images at risk if the cluster tolerates no failure. The map's regions follow it.
+  const bannerLinks = await page.getByRole('region', { name: 'Health' }).getByRole('link').count();
+  for (let stop = 0; stop <= bannerLinks; stop++) await page.keyboard.press('Tab');
   await page.keyboard.press('Enter');
   await page.getByRole('heading', { name: /^(eu|us|ap)-/ }).waitFor();
   await button('Drain …').focus();
@@ -608,15 +610,18 @@ test('a fourth region joins by what the page says, moves on the map, and leaves'
   await page.locator('.diagram').getByRole('link', { name: /^edge/ }).click();
   await act('Set location …', { City: 'tokyo' });
   await act('Drain …');
-  await page.getByRole('heading', { name: 'Drain in progress' }).waitFor();
+  await button('Close').click();
+  await page.getByRole('heading', { name: 'Drain complete' }).waitFor();
   await act('Resume');
-  await page.getByRole('heading', { name: 'Drain in progress' }).waitFor({ state: 'detached' });
+  await page.getByRole('heading', { name: /^Drain / }).waitFor({ state: 'detached' });
   await go('regions');
   await page.locator('.world a').getByText('edge').waitFor();
   await go('regions/edge');
   await act('Drain …');
+  await button('Close').click();
   await until('the drain', async () => (await cluster.api('GET', '/regions/edge/removal')).waits_for.length === 0);
   await act('Remove …', { 'Type edge': 'edge' });
+  await page.getByRole('link', { name: 'View all regions' }).click();
   await page.getByRole('heading', { name: 'Cluster healthy' }).waitFor();
   await row('Regions', 'edge').waitFor({ state: 'detached' });
   await cluster.nodes.edge.ended;
@@ -624,14 +629,18 @@ test('a fourth region joins by what the page says, moves on the map, and leaves'
   await page.getByText('region-remove').waitFor();
 });
 
-test('a drain that stops pushes shows its warning until the region is resumed', async () => {
+test('a drain that stops pushes shows its warning before and after it starts', async () => {
   await cluster.api('POST', '/regions/us-east/drain', {});
   await go('regions/ap-south');
-  await act('Drain …');
-  const warning = page.getByRole('alert').filter({ hasText: /pushes to \*.* would stop/ });
-  await warning.waitFor();
+  await button('Drain …').click();
+  const dialog = page.getByRole('dialog'), warning = /pushes to \*.* would stop/;
+  await dialog.locator('.preview').getByText(warning).waitFor();
+  assert.equal((await cluster.api('GET', '/regions/ap-south')).drain, null);
+  await dialog.locator('button.main').click();
+  await dialog.locator('.outcome').getByText(warning).waitFor();
+  await button('Close').click();
   await act('Resume');
-  await warning.waitFor({ state: 'detached' });
+  await button('Drain …').waitFor();
   await cluster.api('POST', '/regions/us-east/resume');
 });
 
