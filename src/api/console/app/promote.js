@@ -5,7 +5,7 @@ import { call } from './api.js';
 import { Action } from './dialog.js';
 import { counted, sh, short } from './words.js';
 
-/** @import { CopiedImage, WhoAmI } from './schemas.js' */
+/** @import { CopiedImage, CopyPlan, WhoAmI } from './schemas.js' */
 
 const PUSH_RIGHTS = ['admin', 'push', 'create', 'overwrite'];
 /** The server works on each attempt for 30 seconds, so attempts need no backoff. */
@@ -21,20 +21,37 @@ export const mayPromote = me => !me.kind || me.permissions.some(grant => grant.r
 const destination = ({ repository = '', tag = '' }) => [repository.trim() || 'REPOSITORY', tag.trim()].filter(Boolean).join(':');
 
 /**
- * Repeats the request while the server is still fetching layers, until the user closes the dialog.
+ * Repeats the request while the server is still fetching layers, until the user stops it.
  * @param {{source: string, destination: string}} request
- * @param {() => boolean} isOpen
+ * @param {AbortSignal} stop
  * @returns {Promise<CopiedImage>}
  */
-async function copy(request, isOpen) {
+async function copy(request, stop) {
   for (let attempt = 1; ; attempt++) {
     try {
       return await call('POST', '/copy', request);
     } catch (problem) {
       const { code } = /** @type {import('./api.js').Problem} */ (problem);
-      if (code !== 'STILL_FETCHING' || attempt === MAX_COPY_ATTEMPTS || !isOpen()) throw problem;
+      if (code !== 'STILL_FETCHING' || attempt === MAX_COPY_ATTEMPTS) throw problem;
+      if (stop.aborted) throw { message: 'The copy was stopped before it finished.', next: 'Promote the image again to continue it.' };
     }
   }
+}
+
+/** @param {CopyPlan} plan */
+function consequences({ repository, tag, digest, previous, is_new_repository: isNew, host_name: host }) {
+  const name = tag ? `${repository}:${tag}` : `${repository}@${short(digest)}`;
+  if (host) {
+    return html`<p class="warning"><strong>${host} looks like a host name, but nothing is sent to that host.</strong>
+      ${' '}This creates the repository ${repository} in this registry. Omit the host name, or use <code>roadstead export</code> to copy
+      ${' '}to another registry.</p>`;
+  }
+  if (previous === digest) return html`<p>${name} already points to this image. Only missing attachments are copied.</p>`;
+  if (previous) {
+    return html`<p class="warning"><strong>This replaces the image of ${name}.</strong> The tag moves from <code>${short(previous)}</code>
+      ${' '}to <code>${short(digest)}</code>. You can roll it back in its history.</p>`;
+  }
+  return html`<p>${tag ? `This creates the tag ${name}` : `This copies the image to ${name}, without a tag`}${isNew && ', in a new repository'}.</p>`;
 }
 
 /** @param {CopiedImage} copied */
@@ -52,14 +69,29 @@ function result({ repository, tag, digest, previous, attachments, changed }) {
  */
 export function Promote({ repository, digest, tag, done }) {
   const source = `${repository}@${digest}`;
-  /** @param {import('./dialog.js').Fields} fields */
-  const command = fields => sh`roadstead image copy ${source} ${destination(fields)}`;
-  /** @param {import('./dialog.js').Fields} fields @param {() => boolean} isOpen */
-  const run = async (fields, isOpen) => result(await copy({ source, destination: destination(fields) }, isOpen));
-  return html`<${Action} label="Promote …" title="Promote ${repository}${tag ? `:${tag}` : `@${short(digest)}`}"
-    command=${command} run=${run} done=${done}>
-    <p>The image is copied with its platforms, signatures and SBOMs. If the destination tag exists, it moves to this image.</p>
-    <label>Destination repository<input name="repository" required placeholder="prod/app" pattern="[^:@]+"
+  /** @type {(fields: import('./dialog.js').Fields) => Promise<CopyPlan>} */
+  const plan = fields => call('POST', '/copy/plan', { source, destination: destination(fields), dry_run: true });
+  /** @type {import('./dialog.js').ActionProps<CopyPlan>} */
+  const action = {
+    label: 'Promote …',
+    title: `Promote ${repository}${tag ? `:${tag}` : `@${short(digest)}`}`,
+    subject: source,
+    command: fields => sh`roadstead image copy ${source} ${destination(fields)}`,
+    preview: fields => ({ load: () => plan(fields), view: consequences }),
+    typed: (_, previewed) => previewed?.host_name ? 'create' : undefined,
+    isStoppable: true,
+    run: async (fields, { previewed, stop }) => {
+      if ((await plan(fields)).previous !== previewed?.previous) {
+        throw { message: 'The destination tag changed after the preview, so nothing was copied.', next: 'Check the new preview.' };
+      }
+      return result(await copy({ source, destination: destination(fields) }, stop));
+    },
+    done,
+  };
+  return html`<${Action} ...${action}>
+    <p>The image is copied with its platforms, signatures and SBOMs.</p>
+    <label>Destination repository<input name="repository" required placeholder="prod/app" pattern=" *[^:@ ]+ *"
       title="Enter a repository name without a host, tag or digest." autocapitalize="off" spellcheck=${false} /></label>
-    <label>Destination tag<input name="tag" required=${Boolean(tag)} defaultValue=${tag} autocapitalize="off" spellcheck=${false} /></label><//>`;
+    <label>Destination tag<input name="tag" required=${Boolean(tag)} defaultValue=${tag} pattern=" *[^ ]+ *"
+      title="Enter a tag without spaces." autocapitalize="off" spellcheck=${false} /></label><//>`;
 }

@@ -88,8 +88,10 @@ export type BinnedManifest = {
   deleted_by: string;
   deleted_seconds_ago: number;
   digest: string;
+  is_image_kept: boolean;
   repository: string;
   seconds_left: number;
+  since?: number | null;
   tags: Array<string>;
 };
 
@@ -273,6 +275,15 @@ export type Contents = {
   referrers: Array<Referrer>;
   repository: string;
   staleness_ms: number | null;
+};
+
+export type CopyPlan = {
+  digest: string;
+  host_name: string | null;
+  is_new_repository: boolean;
+  previous: string | null;
+  repository: string;
+  tag: string | null;
 };
 
 export type CopiedImage = {
@@ -716,6 +727,7 @@ export type Holds = {
 };
 
 export type ImageRow = {
+  artifact_type?: string | null;
   badges?: Badges | null;
   bytes: number | null;
   complete_in: Array<string>;

@@ -1,10 +1,11 @@
 // Who takes how much, since when, and what is in the bin.
 
 import { html, useEffect, useState } from './vendor/preact-htm.js';
+import { param, setParams } from './address.js';
 import { named, useLive } from './api.js';
-import { Restore, binRows, useDeletion } from './deletion.js';
+import { RecycleBin, useRecycleBin } from './recycle-bin.js';
 import { Answer, Bar, Command, Table, Time } from './ui.js';
-import { bytes, counted, number, short } from './words.js';
+import { bytes, number } from './words.js';
 
 const WIDE = 640, HIGH = 160;
 const QUOTA_WARNING_PERCENT = 85;
@@ -40,12 +41,11 @@ function Prefixes() {
   useEffect(() => {
     if (live.problem?.status === 400) setBrief(false);
   }, [live.problem]);
-  const [selected, setShown] = useState();
   // The first row is the widest prefix: `*` for registry administrators.
-  const shown = selected ?? live.data?.prefixes[0]?.prefix;
+  const shown = param('prefix') || live.data?.prefixes[0]?.prefix;
   const columns = [
     ['Prefix', row => html`<button type="button" class="link" aria-pressed=${row.prefix === shown}
-      onClick=${() => setShown(row.prefix)}>${row.prefix}</button>`],
+      onClick=${() => setParams({ prefix: row.prefix }, true)}>${row.prefix}</button>`],
     ['Size', row => bytes(row.bytes), 'number'],
     ['Quota used', row => row.quota_bytes ? html`<${Quota} used=${row.bytes} limit=${row.quota_bytes} refused="new layers">
       <${Bar} part=${row.bytes} of=${row.quota_bytes} what="Quota used by ${row.prefix}" />
@@ -57,28 +57,14 @@ function Prefixes() {
     ${told.is_counting && html`<p role="status">Content stored before the last upgrade is still being counted.</p>`}
     ${told.prefixes.length ? html`
       <${Table} of="Usage" columns=${columns} rows=${told.prefixes.toSorted((one, other) => other.bytes - one.bytes)} id=${row => row.prefix} />
+      ${told.last && html`<p class="quiet">Some prefixes are not shown. Use the command below to list them all.</p>`}
       <${Growth} prefix=${shown} />` : html`<p>No usage data for the prefixes that you administer.</p>`}`}<//>
     <${Command} text="roadstead usage">CLI equivalent:<//>`;
 }
 
 function Bin() {
-  const live = useLive('/bin', 10000);
-  const { notice, onRestored } = useDeletion(live.again);
-  const columns = [
-    ['Image', row => html`${row.name.replace(/@.*/, '')} <code>${short(row.digest)}</code>`],
-    ['Deleted', row => html`<${Time} at=${Date.now() - row.deleted_seconds_ago * 1000} /> by ${row.deleted_by || 'unknown'}`],
-    ['Size', row => bytes(row.bytes), 'number'],
-    ['Permanent deletion', row => `in ${counted(Math.ceil(row.seconds_left / 86400), 'day')}`],
-  ];
-  if (live.data?.manifests.some(row => row.allowed.restore)) {
-    columns.push(['Actions', row => row.allowed.restore && html`<${Restore} label="Restore …" request=${{ name: row.name }} others=${row.others}
-      done=${onRestored.bind(null, row.name)} />`]);
-  }
-  return html`<h2>Recycle bin</h2>${notice}<${Answer} of=${live} what="recycle bin">${told => told.manifests.length
-    ? html`<${Table} of="Recycle bin" columns=${columns} rows=${binRows(told.manifests)} id=${row => row.name + row.digest} />
-      ${told.last && html`<p class="quiet">Some entries are not shown. Use the command below to list them all.</p>`}`
-    : html`<p>The recycle bin is empty.</p>`}<//>
-    <${Command} text="roadstead recycle-bin list">CLI equivalent:<//>`;
+  const page = useRecycleBin();
+  return html`<${RecycleBin} page=${page} done=${page.again} />`;
 }
 
 export default () => html`<h1>Usage</h1><${Prefixes} /><${Bin} />`;
