@@ -131,14 +131,13 @@ export function imageTests({ current, go, row, button, act }) {
       const image = await cluster.image(name, { tag: 'v1', size: 100 });
       await open(`images/${name}`);
       await editResponses(page, '**/api/v1/copy', copied => copied.warnings.push('a <b>warning</b>'));
-      const pending = { status: 503, json: { error: { code: 'STILL_FETCHING', message: 'the copy is not finished' } } };
+      const pending = { status: 503, json: { error: { code: 'STILL_FETCHING', message: 'the copy is not finished', next: 'copy it again' } } };
       await page.route('**/api/v1/copy', route => route.fulfill(pending), { times: 2 });
       await openMenu(page);
       const dialog = await act('Promote …', { 'Destination repository': promoted, 'Destination tag': 'stable' });
       await dialog.getByRole('link', { name: `${promoted}:stable` }).waitFor();
+      await dialog.getByText('a <b>warning</b>').waitFor();
       await button('Close').click();
-      await page.getByRole('region', { name: 'Warnings' }).getByText('a <b>warning</b>').waitFor();
-      await button('Dismiss').click();
       assert.equal((await cluster.api('GET', `/contents/${promoted}:stable`)).digest, image.digest);
 
       // Deleting the only tag empties the repository, whose recycle bin must stay reachable.
