@@ -261,6 +261,32 @@ export type ConsumerPaths = {
   warnings: Array<string>;
 };
 
+export type ComparedLayer = {
+  bytes: number;
+  digest: string;
+  in_current: boolean;
+  in_previous: boolean;
+};
+
+export type ComparedSetting = {
+  current: string | null;
+  name: string;
+  previous: string | null;
+};
+
+export type ImageComparison = {
+  platforms: Array<PlatformComparison>;
+};
+
+export type PlatformComparison = {
+  current: string | null;
+  error: string | null;
+  layers: Array<ComparedLayer>;
+  platform: string | null;
+  previous: string | null;
+  settings: Array<ComparedSetting>;
+};
+
 export type Contents = {
   allowed: AllowedActions;
   badges: Badges | null;
