@@ -11,6 +11,7 @@ import { short } from './words.js';
  * @typedef {{ kind: string, name: string, type: unknown, digest: string }} Row
  */
 
+const POLL_INTERVAL_MS = 10_000;
 /** @type {Record<string, string>} */
 const TAG_KINDS = { '.sig': 'signature', '.att': 'attestation', '.sbom': 'SBOM', '': 'referrers index' };
 /** @type {[RegExp, string][]} */
@@ -52,7 +53,7 @@ export const AttachedTo = ({ repository, attachment: { kind, subject } }) => htm
  */
 export function Attachments({ image: { repository, digest, referrers, more_referrers: hasMore, allowed, badges }, onDeleted }) {
   /** @type {import('./api.js').Live<import('./schemas.js').RepositoryShown>} */
-  const tagged = useLive(`/repositories/${named(repository)}?search=${digest.replace(':', '-')}`);
+  const tagged = useLive(`/repositories/${named(repository)}?search=${digest.replace(':', '-')}`, POLL_INTERVAL_MS);
   /** @type {Row[]} */
   const rows = [
     ...referrers.map(({ artifact_type: type, digest }) => ({ kind: kindOfType(type), name: `${repository}@${digest}`, type: type || '–', digest })),

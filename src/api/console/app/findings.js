@@ -1,13 +1,15 @@
 // Shows an image's vulnerabilities and signature status for each platform.
 
-import { html, useState } from './vendor/preact-htm.js';
+import { html } from './vendor/preact-htm.js';
+import { ChoiceField, SearchField, choice, param } from './address.js';
 import { named, useLive } from './api.js';
-import { Command, Table, Time, withCode } from './ui.js';
+import { Command, Failure, Table, Time, withCode } from './ui.js';
 import { number, sh, short } from './words.js';
 
-/** @import { Finding, ImageVerdict, ImageVerdicts } from './schemas.js' */
+/** @import { Finding, ImageScan, ImageVerdict, ImageVerdicts } from './schemas.js' */
 
 const POLL_INTERVAL_MS = 10_000;
+const SHOWN = { all: 'All', fixable: 'Fixable only' };
 
 /** @param {string} id */
 function advisoryLink(id) {
@@ -21,12 +23,33 @@ const COLUMNS = [
   ['Fixed in', row => row.fixed_in ?? 'no fix'],
 ];
 
-/** @param {ImageVerdict} image */
-function summary({ scanner, scanned_at_ms: at, counts, is_container_image: isScannable }) {
-  if (!scanner) return isScannable === false ? 'Needs no scan' : 'Not scanned';
+/** @param {Finding} row */
+const matchesFilter = row => (choice('findings', SHOWN) === 'all' || row.fixed_in)
+  && `${row.id} ${row.package} ${row.severity}`.toLowerCase().includes(param('vulnerability').toLowerCase());
+
+/**
+ * @param {ImageScan} scan
+ * @param {string} caption
+ */
+function scanResult({ scanner, scanned_at_ms: at, counts, findings, failure, failed_at_ms: failedAt }, caption) {
   const found = counts.filter(({ count }) => count).map(({ count, severity }) => `${count} ${severity}`).join(', ');
-  return html`${found || 'No vulnerabilities'} (scanned by ${scanner} ${Time({ at })})`;
+  const total = counts.reduce((sum, { count }) => sum + count, 0), rows = findings.filter(matchesFilter);
+  return html`<p>${at ? html`<strong>${found || 'No vulnerabilities found'}</strong>, scanned by ${scanner} ${Time({ at })}.`
+    : html`<strong>Not scanned yet</strong> by ${scanner}.`}</p>
+    ${failure && html`<p class="warning response">The last scan by ${scanner} failed ${Time({ at: failedAt })}: ${failure}
+      <br />It is retried automatically. An administrator can check the scanner with <code>${sh`roadstead scanner test ${scanner}`}</code>.</p>`}
+    ${rows.length ? Table({ of: caption, columns: COLUMNS, rows, stacked: true })
+      : findings.length > 0 && html`<p class="quiet">No listed vulnerabilities match the filter.</p>`}
+    ${total > findings.length && html`<p class="quiet">The list and the filter cover only the ${number(findings.length)} most severe
+      ${' '}of ${number(total)} vulnerabilities.</p>`}`;
 }
+
+/** @param {ImageVerdict} image */
+const signature = ({ signers, signature_error: error }) => error ? html`<p class="warning response">The signatures could not be verified: ${error}</p>`
+  : html`<p class="quiet">${signers.length ? 'Signed' : 'Not signed'} by a trusted key or signer.</p>`;
+
+const OBJECTIONS = { deny: 'Pulls are denied', warn: 'Pulls succeed with a warning', unavailable: 'The pull policies could not be checked', allow: 'Pulls succeed' };
+const NO_SCANNER = 'Not scanned, because no scanner covers this repository.';
 
 /**
  * `platforms` maps manifest digests to platform names.
@@ -36,34 +59,29 @@ export function Findings({ repository, digest, platforms, isAttachment }) {
   const name = `${repository}@${digest}`;
   /** @type {import('./api.js').Live<ImageVerdicts>} */
   const live = useLive(`/findings/${named(name)}`, POLL_INTERVAL_MS);
-  const [filter, setFilter] = useState({ text: '', fixable: '' });
   const order = Object.keys(platforms);
   // An attachment needs no signature of its own, but a runnable image can also have a subject.
-  const images = (live.data?.images ?? []).filter(image => !isAttachment || image.scanner)
+  const images = (live.data?.images ?? []).filter(image => !isAttachment || image.scans.length)
     .sort((one, other) => order.indexOf(one.digest) - order.indexOf(other.digest));
-  if (!images.some(image => image.scanner || image.objection || image.scans?.some(scan => scan.failure) || image.signers.length)) return null;
-  /** @param {Event & { currentTarget: HTMLFormElement }} event */
-  const read = event => {
-    const form = new FormData(event.currentTarget);
-    setFilter({ text: String(form.get('text')).trim().toLowerCase(), fixable: String(form.get('fixable')) });
-  };
+  const heading = html`<h2>Vulnerabilities and signatures</h2>${Failure(live)}`;
+  if (!images.some(image => image.scans.length || image.objection || image.signers.length || image.signature_error)) {
+    const needsScan = images.some(image => image.is_container_image);
+    return (needsScan || live.problem) && html`<section>${heading}${needsScan && html`<p class="quiet">${NO_SCANNER}</p>`}</section>`;
+  }
   /** @param {ImageVerdict} image */
   const group = image => {
-    const title = platforms[image.digest] ?? short(image.digest), total = image.counts.reduce((sum, { count }) => sum + count, 0);
-    const rows = image.findings.filter(row => (!filter.fixable || row.fixed_in) && `${row.id} ${row.package} ${row.severity}`.toLowerCase().includes(filter.text));
-    return html`<h3>${image.digest === digest ? title : html`<a href="#/image/${repository}@${image.digest}">${title}</a>`}</h3>
-      <p>${summary(image)}; ${image.signers.length ? 'signed by a trusted key or signer' : 'not signed by a trusted key or signer'}</p>
-      ${image.scans?.map(scan => scan.failure && html`<p class="warning response">The last scan by ${scan.scanner} failed: ${scan.failure}</p>`)}
-      ${image.objection && html`<p class="warning response">${image.decision === 'deny' && html`<strong>Blocked: </strong>`}${withCode(image.objection)}</p>`}
-      ${rows.length ? Table({ of: `Vulnerabilities in ${title}`, columns: COLUMNS, rows, stacked: true })
-        : image.findings.length > 0 && html`<p class="quiet">No listed vulnerabilities match the filter.</p>`}
-      ${total > image.findings.length && html`<p class="quiet">The list and the filter cover only the ${number(image.findings.length)} most severe
-        ${' '}of ${number(total)} vulnerabilities.</p>`}`;
+    const title = platforms[image.digest] ?? short(image.digest), { scans, decision, objection } = image;
+    return html`<section aria-label="Findings for ${title}, ${short(image.digest)}">
+      <h3>${image.digest === digest ? title : html`<a href="#/image/${repository}@${image.digest}">${title}</a>`}</h3>
+      ${objection && html`<p class="warning response"><strong>${OBJECTIONS[decision ?? 'unavailable']}:</strong> ${withCode(objection)}</p>`}
+      ${scans.map(scan => scanResult(scan, `Vulnerabilities in ${title}${scans.length > 1 ? `, found by ${scan.scanner}` : ''}`))}
+      ${!scans.length && html`<p>${image.is_container_image ? NO_SCANNER : 'Indexes and artifacts need no scan.'}</p>`}
+      ${signature(image)}</section>`;
   };
-  return html`<section><h2>Vulnerabilities and signatures</h2>
-    ${images.some(image => image.findings.length) && html`<form class="row" onInput=${read} onSubmit=${(/** @type {Event} */ event) => event.preventDefault()}>
-      <label>Filter vulnerabilities<input type="search" name="text" placeholder="ID, package or severity" /></label>
-      <label>Show<select name="fixable"><option value="">All</option><option value="yes">Fixable only</option></select></label></form>`}
+  return html`<section>${heading}
+    ${images.some(image => image.scans.some(scan => scan.findings.length)) && html`<div class="row">
+      <${SearchField} label="Filter vulnerabilities" name="vulnerability" placeholder="ID, package or severity" />
+      <${ChoiceField} label="Show" name="findings" choices=${SHOWN} /></div>`}
     ${images.map(group)}
     <${Command} text=${sh`roadstead image findings ${name}`}>CLI equivalent:<//></section>`;
 }

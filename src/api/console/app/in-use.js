@@ -3,7 +3,7 @@
 import { html } from './vendor/preact-htm.js';
 import { useLive } from './api.js';
 import { caveatsOf } from './outlook.js';
-import { Answer, Table } from './ui.js';
+import { Answer, Table, Time } from './ui.js';
 import { counted, list } from './words.js';
 
 /** @typedef {Record<string, string[]>} Users The names of the clusters, by `REPOSITORY:TAG` or `REPOSITORY@DIGEST`. */
@@ -54,8 +54,9 @@ function pathTable({ reports }) {
   /** @type {import('./ui.js').Column<typeof rows[number]>[]} */
   const columns = [['Kubernetes cluster', row => row.name]];
   for (const region of Object.keys(rows[0].paths.regions)) columns.push([region, row => row.paths.regions[region]]);
-  columns.push(['Fallback', row => FALLBACKS[row.paths.fallback]]);
+  columns.push(['Fallback', row => FALLBACKS[row.paths.fallback]], ['Last report', row => Time({ at: row.reported_at_ms })]);
   return html`<h2>Failover paths</h2>${Table({ of: 'Failover paths', columns, rows, stacked: true })}
+    ${rows.map(row => row.overdue && html`<p class="warning">The report of ${row.name} is overdue, so its paths may have changed. Check its agent.</p>`)}
     ${rows.map(row => row.paths.warnings.map(text => html`<p class="warning">${row.name}: ${text}</p>`))}
     ${rows.map(row => row.paths.probes.filter(probe => probe.error).map(probe => html`
       <p class="warning">${row.name} cannot pull from ${probe.address}: ${probe.error}</p>`))}
