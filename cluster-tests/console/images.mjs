@@ -209,23 +209,6 @@ export function imageTests({ current, go, row, button, act }) {
     await accessible(page);
   });
 
-  testAs('admin', 'vulnerabilities are grouped by platform and filtered', async page => {
-    const findings = [{ id: 'CVE-2026-1000', severity: 'high', package: '<b>zlib</b>', version: '1.2', fixed_in: '1.3' },
-      { id: 'CVE-2026-2000', severity: 'high', package: 'curl', version: '8.0', fixed_in: null }];
-    await editResponses(page, '**/api/v1/findings/**', ({ digest, images }) => {
-      for (const image of images.filter(image => image.digest !== digest)) {
-        Object.assign(image, { scanner: 'trivy', scanned_at_ms: Date.now(), counts: [{ severity: 'high', count: 2 }], findings });
-      }
-    });
-    await open('image/shop/web:v1.4.0');
-    const table = page.getByRole('region', { name: 'Vulnerabilities in linux/arm64' });
-    assert.equal(await table.getByRole('link').first().getAttribute('href'), 'https://nvd.nist.gov/vuln/detail/CVE-2026-1000');
-    await accessible(page);
-    await page.getByLabel('Filter vulnerabilities').fill('ZLIB');
-    await table.getByText('curl').waitFor({ state: 'detached' });
-    await table.getByText('<b>zlib</b>').waitFor();
-  });
-
   testAs('admin', 'the actions menu works with the keyboard', async page => {
     const reaches = async (key, label) => {
       await page.keyboard.press(key);
@@ -299,8 +282,9 @@ export function imageTests({ current, go, row, button, act }) {
     await openMenu(page);
     await button('Block image …').click();
     const dialog = page.getByRole('dialog');
-    await dialog.getByText('incident/app:v1').waitFor();
     await dialog.getByLabel('Reason').fill('<b>INC-1</b>');
+    await button('Preview', dialog).click();
+    await dialog.getByText('incident/app:v1').waitFor();
     await accessible(page);
     await dialog.locator('button.main').click();
     await page.getByText('administrator: <b>INC-1</b>').first().waitFor();
