@@ -336,7 +336,7 @@ test('a tag goes back to what it was, and what was deleted comes back', async ()
   const history = page.getByRole('region', { name: 'History of keep/app:main' });
   const before = history.getByRole('row').filter({ has: button('Roll back …') });
   await button('Compare', before).click();
-  await row('Configuration changes', 'Platform').getByText('linux/amd64').waitFor();
+  await row('Configuration changes', 'architecture').getByText('amd64').waitFor();
   await act('Roll back …', {}, before);
   await history.getByText('rolled back by admin').waitFor();
   await cluster.api('PUT', '/policies/keep', { quota: '1GB' });
@@ -391,7 +391,7 @@ test('what dies with a region is found, and brought to another', async () => {
   await dialogClosed(page);
   const lacks = page.getByRole('region', { name: /Replication status of/ }).getByRole('row').filter({ has: button('Replicate …') });
   const region = await lacks.first().getByRole('rowheader').textContent();
-  await act('Replicate …', {}, lacks.first());
+  await button('Close', await act('Replicate …', {}, lacks.first())).click();
   await row('Replication status of solo/app:v1', region).getByText('complete').waitFor();
   await until('no region with it alone', async () => {
     const told = await cluster.api('GET', '/risk');
