@@ -35,6 +35,10 @@ export function adminTests({ current, go, row, button, act, remember }) {
     await dialog.locator('button.main').click();
     await dialogClosed(dialog.page());
   };
+  const previewAndSubmit = async dialog => {
+    await button('Preview', dialog).click();
+    await submit(dialog);
+  };
 
   for (const user of ['admin', 'lena']) {
     testAs(user, 'retention is previewed, saved and unset, and audited', async (page, cluster, t) => {
@@ -89,8 +93,10 @@ export function adminTests({ current, go, row, button, act, remember }) {
       await account.getByRole('cell', { name: from, exact: true }).waitFor();
       await button('Networks …', account).click();
       await dialog.getByLabel('Allowed networks').fill('');
-      await button('Save', dialog).click();
+      await button('Preview', dialog).click();
       await dialog.getByText('the change widens access').waitFor();
+      await button('Save', dialog).click();
+      await dialog.getByRole('status').getByText('the change widens access').waitFor();
       await button('Close', dialog).click();
       await account.getByRole('cell', { name: 'any', exact: true }).waitFor();
     });
@@ -107,13 +113,13 @@ export function adminTests({ current, go, row, button, act, remember }) {
         await button('Grant permissions …').click();
         await dialog.getByLabel('Grant to').selectOption(kind);
         for (const [label, value] of Object.entries({ Name: name, Repositories: pattern, Expiration: '2' })) await dialog.getByLabel(label).fill(value);
-        await submit(dialog);
+        await previewAndSubmit(dialog);
         await grant.getByText(`${pattern}:pull`).waitFor();
         const before = await stored();
         await button('Edit …', grant).click();
         await dialog.getByRole('checkbox', { name: /^delete/ }).check();
         if (kind === 'user') await accessible(page);
-        await submit(dialog);
+        await previewAndSubmit(dialog);
         await grant.getByText(`${pattern}:pull,delete`).waitFor();
         assert.ok(Math.abs((await stored()).expires_at_ms - before.expires_at_ms) < 3_600_000, 'editing changed the expiry');
         await button('Ungrant …', grant).click();
@@ -127,7 +133,7 @@ export function adminTests({ current, go, row, button, act, remember }) {
       await act('Add member …', { User: 'lou' }, group);
       await member.waitFor();
       await button('Remove member …', group).click();
-      await submit(dialog);
+      await previewAndSubmit(dialog);
       await member.waitFor({ state: 'detached' });
     });
 
@@ -258,6 +264,7 @@ export function adminTests({ current, go, row, button, act, remember }) {
       await button('Grant permissions …').click();
       await dialog.getByLabel('Name').fill('lab-ci');
       await dialog.getByLabel('Repositories').fill('shop/web');
+      await button('Preview', dialog).click();
       await dialog.locator('button.main').click();
       await dialog.getByText('The outcome is unknown').waitFor();
       await button('Cancel').click();
@@ -298,6 +305,7 @@ export function adminTests({ current, go, row, button, act, remember }) {
     for (const pattern of ['shop/web', 'shop/*']) {
       await dialog.getByLabel('Repositories').fill(pattern);
       await consent.waitFor({ state: 'detached' });
+      await button('Preview', dialog).click();
       await send.click();
       await dialog.getByText('a prefix administrator has the secret').waitFor();
       assert.ok(await send.isDisabled());
@@ -307,6 +315,7 @@ export function adminTests({ current, go, row, button, act, remember }) {
     await submit(dialog);
     await page.route('**/api/v1/accounts/lab-ci/networks*', route => route.fulfill(route.request().url().endsWith('?consent=true') ? { json: {} } : refusal));
     await button('Networks …', row('Accounts', 'lab-ci')).click();
+    await button('Preview', dialog).click();
     await send.click();
     await consent.check();
     await submit(dialog);
@@ -317,7 +326,10 @@ export function adminTests({ current, go, row, button, act, remember }) {
       const dialog = page.getByRole('dialog'), group = `${user}-admins`, grants = [{ grant: `${pattern}:admin` }];
       const checkbox = name => dialog.getByRole('checkbox', { name: new RegExp(`^${name} `) });
       const expectGuard = async isGuarded => {
-        await dialog.getByText(`You may lose your own admin permission on ${pattern}.`).waitFor({ state: isGuarded ? 'visible' : 'detached' });
+        await dialog.locator('.preview').waitFor();
+        if (await button('Preview', dialog).isVisible()) await button('Preview', dialog).click();
+        await dialog.getByText('Permissions afterward').waitFor();
+        assert.equal(await dialog.getByText(`You lose your own admin permission on ${pattern},`).count(), Number(isGuarded));
         assert.equal(await dialog.locator('button.main').isDisabled(), isGuarded);
       };
       const cancel = async () => {
@@ -334,11 +346,16 @@ export function adminTests({ current, go, row, button, act, remember }) {
       await cluster.api('PUT', `/groups/${group}/members/lena`);
       await switchTo(user);
       await go('access');
-      // A membership that starts after the login must count too.
-      await act('Add member …', { User: user }, row('Groups', group));
-      await row('Groups', group).getByRole('cell', { name: 'lena' }).getByText(user).waitFor();
 
       for (const [kind, name, table] of [['user', user, 'Accounts'], ['group', group, 'Groups']]) {
+        if (kind === 'group') {
+          // A membership that starts after the login keeps the permission, so the user's own grant can go without a warning.
+          await act('Add member …', { User: user }, row('Groups', group));
+          await row('Groups', group).getByRole('cell', { name: 'lena' }).getByText(user).waitFor();
+          await button('Ungrant …', row('Accounts', user)).click();
+          await expectGuard(false);
+          await submit(dialog);
+        }
         await button('Edit …', row(table, name)).click();
         await checkbox('pull').check();
         await expectGuard(false);
@@ -364,8 +381,6 @@ export function adminTests({ current, go, row, button, act, remember }) {
       await accessible(page);
       await cancel();
 
-      await button('Ungrant …', row('Accounts', user)).click();
-      await confirm();
       await button('Remove member …', row('Groups', group)).click();
       await dialog.getByRole('combobox').selectOption('lena');
       await expectGuard(false);
