@@ -1,6 +1,43 @@
 // The request and response bodies of the admin API, generated from its OpenAPI document.
 // To update this file, run `ROADSTEAD_BLESS=1 cargo test --lib docs_tests`.
 
+export type AccessCheck = {
+  accounts: Array<AccessHolder>;
+  anonymous_from: Array<string> | null;
+  is_complete: boolean;
+  is_public: boolean;
+  obstacle: string | null;
+};
+
+export type AccessHolder = {
+  kind: string;
+  limits: Array<string>;
+  name: string;
+  obstacle: string | null;
+  owner: string | null;
+  sources: Array<GrantSource>;
+};
+
+export type AccessPlan = {
+  extended: Array<Grant>;
+  gained: Array<Grant>;
+  is_complete: boolean;
+  is_member: boolean | null;
+  lost: Array<Grant>;
+  lost_admin: Array<string>;
+  permissions: Array<Grant>;
+  replaced: Grant | null;
+  shortened: Array<Grant>;
+  warnings: Array<string>;
+  was_member: boolean | null;
+};
+
+export type AllowedChanges = {
+  edit: Array<string>;
+  manage: boolean;
+  revoke: Array<string>;
+};
+
 export type Account = {
   ci: Ci | null;
   created_at_ms: number;
@@ -715,6 +752,11 @@ export type Grant = {
   expires_at_ms: number | null;
   pattern: string;
   rights: Array<string>;
+};
+
+export type GrantSource = {
+  grant: Grant;
+  group: string | null;
 };
 
 export type Group = {
