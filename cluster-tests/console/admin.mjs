@@ -39,6 +39,13 @@ export function adminTests({ current, go, row, button, act, remember }) {
     await button('Preview', dialog).click();
     await submit(dialog);
   };
+  const submitAndRead = async (dialog, result) => {
+    await remember();
+    await dialog.locator('button.main').click();
+    await dialog.locator('.outcome').getByText(result).waitFor();
+    await button('Close', dialog).click();
+    await dialogClosed(dialog.page());
+  };
 
   for (const user of ['admin', 'lena']) {
     testAs(user, 'retention is previewed, saved and unset, and audited', async (page, cluster, t) => {
@@ -66,10 +73,11 @@ export function adminTests({ current, go, row, button, act, remember }) {
       await dialog.getByText('1 of 3 tags would be deleted.').waitFor();
       await preview('v*');
       await dialog.getByText('2 of 3 tags would be deleted.').waitFor();
-      assert.deepEqual((await dialog.getByRole('rowheader').allTextContents()).sort(), ['lab/app:pr-1', 'lab/app:pr-2']);
+      const deleted = dialog.getByRole('region', { name: 'Planned deletions' }).getByRole('rowheader');
+      assert.deepEqual((await deleted.allTextContents()).sort(), ['lab/app:pr-1', 'lab/app:pr-2']);
       assert.equal((await cluster.api('GET', '/policies/lab')).set.keep, undefined);
       await accessible(page);
-      await submit(dialog);
+      await submitAndRead(dialog, '2 of 3 tags');
       await rule.getByText('keep=v*').waitFor();
       await button('Edit …', rule).click();
       await preview('');
@@ -233,15 +241,15 @@ export function adminTests({ current, go, row, button, act, remember }) {
     await dialog.getByRole('combobox').selectOption('custom');
     await dialog.getByRole('spinbutton').fill('30');
     await button('Preview', dialog).click();
-    await submit(dialog);
+    await submitAndRead(dialog, 'The policy was saved.');
     await row('Policies', 'lab/app').getByText('untagged=30d').waitFor();
     await button('Unset …', row('Policies', 'lab/app')).click();
     await dialog.getByLabel('Key').selectOption('immutable');
     await dialog.getByText('Preview the change before you save it.').waitFor();
     assert.ok(await dialog.locator('button.main').isDisabled());
     await button('Preview', dialog).click();
-    await dialog.getByRole('rowheader', { name: 'lab/app:v1' }).waitFor();
-    await submit(dialog);
+    await dialog.getByRole('region', { name: 'Planned deletions' }).getByRole('rowheader', { name: 'lab/app:v1' }).waitFor();
+    await submitAndRead(dialog, 'no longer immutable');
     assert.equal((await cluster.api('GET', '/policies/lab/app')).set.immutable, undefined);
   });
 

@@ -78,6 +78,7 @@ export function formTests({ current, go, row, button, act }) {
     await accessible(page);
     assert.equal(await isPublic('pub/tool/internal'), false);
     await save.click();
+    await button('Close', dialog).click();
     await dialogClosed(page);
     assert.equal(await isPublic('pub/tool/internal'), true);
 
