@@ -360,9 +360,10 @@ arbiterTests({ current: () => ({ browser }) });
 test('what dies with a region is found, and brought to another', async () => {
   await go('policies');
   for (const Key of ['ack', 'copies']) {
-    await act('Set policy …', { 'Repository prefix': 'solo', Key, Value: '1' });
-    await page.getByRole('region', { name: 'Warnings' }).getByText('region').first().waitFor();
-    await button('Dismiss').click();
+    const dialog = await act('Set policy …', { 'Repository prefix': 'solo', Key, Value: '1' });
+    await dialog.getByText('can be lost if one region is lost').waitFor();
+    await button('Close', dialog).click();
+    await page.locator('dialog').waitFor({ state: 'detached' });
   }
   await row('Policies', 'solo').getByText('copies=1').waitFor();
   await cluster.image('solo/app', { tag: 'v1' });
@@ -469,7 +470,12 @@ test('a secret is made anew, and a policy is taken back', async () => {
   await act('Rotate secret …', {}, row('Accounts', 'deploy'));
   await button('Close').click();
   await go('policies');
-  for (const Key of ['copies', 'ack']) await act('Unset …', { Key }, row('Policies', 'data'));
+  for (const Key of ['copies', 'ack']) {
+    // The dialog stays open if the values that earlier tests have left cause a warning.
+    await act('Unset …', { Key }, row('Policies', 'data'));
+    await page.keyboard.press('Escape');
+    await page.locator('dialog').waitFor({ state: 'detached' });
+  }
   await row('Policies', 'data').waitFor({ state: 'detached' });
 });
 
