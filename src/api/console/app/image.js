@@ -26,11 +26,13 @@ const POLL_INTERVAL_MS = 10_000;
 function Where({ name, canReplicate, status }) {
   const live = useLive(`/images/${named(name)}`, 2000);
   const isUnreachable = row => status?.regions.some(region => region.name === row.name && region.state === 'unreachable');
+  const cannotRead = row => status?.regions.some(region => region.name === row.name && region.object_storage?.read.state === 'failing');
   const columns = [
     ['Region', row => html`<a href="#/regions/${row.name}">${row.name}</a>`],
     ['Status', row => isUnreachable(row) ? html`<${State} is="unreachable" />`
       : html`${row.unconfirmed && row.state === 'complete' ? html`<${State} is="partial">unconfirmed<//>`
         : html`<${State} is=${row.state}>${{ complete: 'complete', partial: 'partial', metadata: 'metadata only' }[row.state]}<//>`}
+      ${cannotRead(row) && html`<div class="warning">cannot read its bucket, so pulls can fail</div>`}
       ${row.pending && html`<div class="quiet">replicating in the background</div>`}
       ${row.excluded ? html`<div class="quiet">excluded by the regions policy</div>`
         : row.no_replica_reason && html`<div class="quiet">${row.no_replica_reason}</div>`}`],

@@ -45,7 +45,7 @@ function blobFacts(region, status) {
     ['Share of the registry', storedOf(region, status)],
     ['Behind', behindOf(region, status)],
     ['Sole replicas', number(region.sole_copies)],
-    ['Free space', region.disk_total ? `${bytes(region.disk_free)} of ${bytes(region.disk_total)}` : '–'],
+    [region.object_storage ? 'Free space (local disk)' : 'Free space', region.disk_total ? `${bytes(region.disk_free)} of ${bytes(region.disk_total)}` : '–'],
     ...bucketFacts(region),
     [`Move to ${moving?.to_disk ? 'disk' : 'a bucket'}`,
       moving && `${counted(moving.blobs_left, 'blob')} (${bytes(moving.bytes_left)}) left${moving.obstacle ? `; blocked: ${moving.obstacle}` : ''}`],
