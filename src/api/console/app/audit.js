@@ -1,11 +1,12 @@
-// Who did what, merged from the audit logs of all nodes.
+// The Audit page: the merged audit logs of all nodes.
 
-import { html, useState } from './vendor/preact-htm.js';
+import { html } from './vendor/preact-htm.js';
+import { ChoiceField, SearchField, choice, param, setParams } from './address.js';
 import { useLive } from './api.js';
 import { Answer, Command, Table } from './ui.js';
 import { counted, number, sh, shortened } from './words.js';
 
-const SINCE = { 'Last hour': 3600, 'Last 24 hours': 86400, 'Last 7 days': 604800, 'Last 30 days': 2592000 };
+const RANGES = { '24h': 'Last 24 hours', '1h': 'Last hour', '168h': 'Last 7 days', '720h': 'Last 30 days' };
 /** The number of rows that are shown at first, and that "Show more" adds. Rendering them takes most of the page's time. */
 const STEP = 100;
 /** The API returns at most this many pushes, and as many other events. */
@@ -14,10 +15,9 @@ const MAX_EVENTS = 10_000;
 const brief = text => text && html`<span title=${text}>${shortened(text)}</span>`;
 
 export default function AuditPage({ isAdmin }) {
-  const [since, setSince] = useState(86400);
-  const [search, setSearch] = useState('');
-  const [shown, setShown] = useState(STEP);
-  const live = useLive(`/audit?all_nodes=true&since_seconds=${since}`, 60000);
+  const since = choice('since', RANGES), search = param('search').toLowerCase();
+  const shown = Math.max(STEP, parseInt(param('rows')) || 0);
+  const live = useLive(`/audit?all_nodes=true&since_seconds=${parseInt(since) * 3600}`, 60000);
   const columns = [
     ['Time', event => html`<time datetime=${event.at}>${new Date(event.at).toLocaleString()}</time>`, 'narrow'],
     ['Region', event => event.region, 'narrow'],
@@ -26,11 +26,10 @@ export default function AuditPage({ isAdmin }) {
   ];
   return html`<h1>Audit log</h1>
     <form class="row" onSubmit=${event => event.preventDefault()}>
-      <label>Time range<select onChange=${event => setSince(Number(event.target.value))}>${Object.entries(SINCE).map(([what, seconds]) => html`
-        <option value=${seconds} selected=${seconds === since}>${what}</option>`)}</select></label>
-      <label>Search<input type="search" onInput=${event => setSearch(event.target.value.toLowerCase())} placeholder="User, action or target" /></label></form>
+      <${ChoiceField} label="Time range" name="since" choices=${RANGES} pager="rows" />
+      <${SearchField} label="Search" name="search" pager="rows" placeholder="User, action or target" /></form>
     <${Answer} of=${live} what="audit log">${({ region, events, regions = [region], gaps = [] }) => {
-      const found = events.filter(event => !search || JSON.stringify(event).toLowerCase().includes(search)).reverse();
+      const found = events.filter(event => !search || Object.values(event).join('\n').toLowerCase().includes(search)).reverse();
       return html`<p class="quiet">${counted(found.length, 'event')} in ${regions.join(', ')}, newest first.
         ${!isAdmin && ' Only events for your delegated prefixes are shown.'}
         ${found.length > shown && ` Showing the first ${number(shown)}.`}</p>
@@ -38,7 +37,7 @@ export default function AuditPage({ isAdmin }) {
         ${events.length >= MAX_EVENTS && html`<p class="warning">Older events of this period may be missing, also from a search. A region
           ${' '}returns only its newest ${number(MAX_EVENTS)} pushes and ${number(MAX_EVENTS)} other events.</p>`}
         ${found.length ? html`<${Table} stacked of="Audit log" columns=${columns} rows=${found.slice(0, shown)} />` : html`<p>No events found.</p>`}
-        ${found.length > shown && html`<div class="buttons left"><button type="button" onClick=${() => setShown(shown + STEP)}>Show more</button></div>`}`;
+        ${found.length > shown && html`<div class="buttons left"><button type="button" onClick=${() => setParams({ rows: String(shown + STEP) })}>Show more</button></div>`}`;
     }}<//>
-    <${Command} text=${sh`roadstead audit --since ${since / 3600}h`}>CLI equivalent:<//>`;
+    <${Command} text=${sh`roadstead audit --since ${since}`}>CLI equivalent:<//>`;
 }
