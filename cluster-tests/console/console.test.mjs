@@ -483,12 +483,14 @@ test('what garbage would go is said, and files are read again', async () => {
   await go('storage');
   await button('Dry run').click();
   await row('Dry run results', 'eu-west').waitFor();
-  await act('Run GC now …');
+  await (await act('Run GC now …')).getByText(/eu-west: deleted \d+ blobs?/).waitFor();
+  await button('Close').click();
   await act('Pause …');
-  await page.getByText('Paused by admin').waitFor();
-  await act('Resume');
-  await page.getByText('Paused by admin').waitFor({ state: 'detached' });
-  await act('Run check now …', { Region: 'us-east' });
+  await page.getByText(/Paused: .* by admin/).waitFor();
+  await act('Resume …');
+  await page.getByText(/Paused: .* by admin/).waitFor({ state: 'detached' });
+  await (await act('Run check now …', { Region: 'us-east' })).getByText('The integrity check has finished.').waitFor();
+  await button('Close').click();
   await row('Integrity checks', 'us-east').locator('time').waitFor();
 });
 
