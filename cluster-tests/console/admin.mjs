@@ -293,7 +293,7 @@ export function adminTests({ current, go, row, button, act, remember }) {
     assert.equal(await rows.count(), 100);
     await button('Show more').click();
     await rows.nth(199).getByText('lab/app:v9800').waitFor();
-    await page.getByLabel('Search').fill('app:v7"');
+    await page.getByLabel('Search').fill('app:v1234');
     await page.getByText('1 event in eu-west').waitFor();
     assert.deepEqual([await warning.count(), await button('Show more').count()], [1, 0]);
     await accessible(page);
