@@ -155,7 +155,7 @@ export default function ImagePage({ rest: name, me, status }) {
       ${told.staleness_ms != null && html`<p class="warning">This region has had no contact with the leader for
         ${' '}${duration(told.staleness_ms / 1000)}, so this page may be outdated.</p>`}
       <${ImageBlocks} digest=${told.digest} blocks=${told.blocks ?? []} done=${reload} />
-      ${access.data && html`<${Visibility} page=${access.data} />`}
+      ${access.data && html`<${Visibility} page=${access.data} me=${me} />`}
       ${!attachment && html`<${PullCommand} image=${told} tag=${tag} hasAccounts=${Boolean(me.kind)} />`}
       <p class="quiet"><code class="step">${told.digest}</code></p>
       ${attachment ? html`<p><${AttachedTo} repository=${repository} attachment=${attachment} /></p>`

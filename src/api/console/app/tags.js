@@ -59,12 +59,14 @@ function Tags({ name, page: { tags, allowed }, me, reload, onDeleted }) {
   return html`<${Table} stacked of="Tags of ${name}" columns=${columns} rows=${rows} id=${(/** @type {ImageRow} */ row) => row.tag} />${pulls.note}`;
 }
 
-/** @param {{page: RepositoryShown}} props */
-export function Visibility({ page }) {
+/** @param {{page: RepositoryShown, me: WhoAmI}} props */
+export function Visibility({ page, me }) {
   const rule = page.is_public ? 'Anyone can pull without logging in.'
     : `Pulls require permission${page.has_anonymous_networks ? ', except from the networks in the anonymous-from policy' : ''}.`;
   return html`${page.is_public !== undefined && html`<p>${visibilityBadge(page.is_public)} ${rule}</p>`}
-    ${page.is_frozen && html`<p><span class="badge">Frozen</span> Pushes and deletions are refused.</p>`}`;
+    ${page.is_frozen && html`<p><span class="badge">Frozen</span> Pushes and deletions are refused.${' '}
+      ${me.administers.includes('*') ? html`<a href="#/policies?effective=${encodeURIComponent(page.name)}">View or lift the freeze</a>`
+        : 'A registry administrator can lift the freeze.'}</p>`}`;
 }
 
 /** @param {boolean} isPublic */
@@ -86,14 +88,14 @@ function FirstPull({ name, tags }) {
 
 /**
  * Keeps the last responses while others load, so that the search box does not move. `newest` has the newest tags.
- * @param {{name: string, shown?: RepositoryShown, newest?: RepositoryShown}} props
+ * @param {{name: string, shown?: RepositoryShown, newest?: RepositoryShown, me: WhoAmI}} props
  */
-function Summary({ name, shown, newest }) {
+function Summary({ name, shown, newest, me }) {
   const kept = useRef({ shown, newest });
   kept.current = { shown: shown ?? kept.current.shown, newest: newest ?? kept.current.newest };
   const page = kept.current.shown;
   if (!page) return null;
-  return html`${page.description && html`<p>${page.description}</p>`}<${Visibility} page=${page} />
+  return html`${page.description && html`<p>${page.description}</p>`}<${Visibility} page=${page} me=${me} />
     <${FirstPull} name=${name} tags=${kept.current.newest?.tags ?? []} />
     <p class="quiet">${counted(page.manifests, 'manifest')}. Last pull: <${LastPull} at=${page.pulled_at_ms} />.
       ${' '}The last pull of each image is accurate to a day.</p>`;
@@ -127,7 +129,7 @@ export function Repository({ name, me }) {
   const empty = tags.previous || tags.next ? 'No tags on this page.'
     : search ? html`No tags match <strong>${search}</strong>.` : 'This repository has no tags.';
   return html`<p><a href="#/images">← All repositories</a></p><h1>${name}</h1>${notice}
-    ${!isMissing && html`<${Summary} name=${name} shown=${tags.data} newest=${showsNewest ? tags.data : newest.data} />`}
+    ${!isMissing && html`<${Summary} name=${name} me=${me} shown=${tags.data} newest=${showsNewest ? tags.data : newest.data} />`}
     ${!isEmptied && html`<div class="row" role="search">
       <${SearchField} label="Search tags" name="search" /><${ChoiceField} label="Sort by" name="sort" choices=${ORDERS} /></div>`}
     ${isEmptied ? html`<p>This repository has no images.</p>` : html`
