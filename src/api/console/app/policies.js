@@ -23,6 +23,13 @@ function Effective({ of, live, done }) {
   const field = useRef();
   // Back and Forward change the address under a field that has been edited.
   useEffect(() => void (field.current.value = of), [of]);
+  // A link to an effective policy leads here, below the other sections.
+  const isSought = useRef(Boolean(of));
+  useEffect(() => {
+    if (!isSought.current || !live.data) return;
+    isSought.current = false;
+    field.current.form.previousElementSibling.scrollIntoView();
+  }, [live.data]);
   const ask = event => {
     event.preventDefault();
     setParams({ effective: new FormData(event.target).get('of').trim() }, true);
