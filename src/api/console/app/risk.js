@@ -48,6 +48,7 @@ function Loss({ of, now, hasSeveralRegions }) {
       : of.single_copy_blobs ? `${lose} holds the only replica of ${counted(of.single_copy_blobs, 'blob')} (${bytes(of.single_copy_bytes)}).`
       : `No blob has its only replica in ${lose}.`}</p>
     ${unavailable.length > 0 && html`<p>Already unavailable: ${unavailable.join(', ')}. Tags that only those regions store are listed under them.</p>`}</section>
+    <${Impact} when="without ${lose}" of=${{ ...of, unpullable_tags: [], unpullable_in_use: null }} />
     ${tags.length > 0 && html`<h2>Tags at risk in ${lose}</h2>
       <${TagList} tags=${tags} of="Tags at risk" pager="page" />
       ${!unavailable.length && hasSeveralRegions && html`<${SecondReplica} repository=${tags[0].split(':')[0]} />`}
@@ -72,7 +73,7 @@ export default function RiskPage({ status, rest }) {
         <${Impact} when="now" of=${now} pager="now-page" /><fieldset class="choice"><legend>Impact of losing a region</legend>${regions.map(region => html`
         <label><input type="radio" name="region" checked=${region === of} onChange=${() => setParams({ lose: region.lose, page: '' })} />
           <strong>${region.lose}</strong> <span>${describeTagsAtRisk(region)}</span></label>`)}</fieldset>
-        <${Loss} of=${of} now=${now} hasSeveralRegions=${status?.regions.filter(({ role }) => role !== 'witness').length !== 1} /><${Impact} when="without ${of.lose}" of=${{ ...of, unpullable_tags: [], unpullable_in_use: null }} />
+        <${Loss} of=${of} now=${now} hasSeveralRegions=${status?.regions.filter(({ role }) => role !== 'witness').length !== 1} />
         <${InUseAtRisk} region=${of.lose} found=${of.unpullable_in_use} />
         ${stores.map((loss, index) => html`<h2>Shared store of ${loss.regions.join(', ')}</h2><p>${loss.store}</p><${Impact} when="without that store" of=${loss} pager="store-${index + 1}-page" />`)}
         ${unmet.length > 0 && html`<h2>Under-replicated pushes</h2><p>These pushes were accepted while some regions were unreachable.</p>
