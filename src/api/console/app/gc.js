@@ -43,7 +43,7 @@ const hasFigures = run => !run.error && run.awaited > 0;
 /** @type {Column<GarbageRun>[]} */
 const RUN_COLUMNS = [
   ['Region', run => run.name],
-  ['Last run', describeRun, 'wrap'],
+  ['Status', describeRun, 'wrap'],
   ['Scanned', run => hasFigures(run) ? number(run.looked_at) : '–', 'number'],
   ['Deleted', run => hasFigures(run) ? `${number(run.blobs)} (${bytes(run.bytes)})` : '–', 'number'],
 ];
@@ -99,7 +99,9 @@ export function Collection({ status, again }) {
     <div class="buttons left"><button type="button" onClick=${dryRun} disabled=${plan.isBusy}>${plan.isBusy ? 'Scanning …' : 'Dry run'}</button>
       ${status && actions}</div>
     ${Failure({ problem: plan.problem })}
-    ${plan.data && html`<div role="status">${Table({ of: 'Dry run results', columns: PLAN_COLUMNS, rows: plan.data.regions, stacked: true })}</div>`}
+    ${plan.data && html`<div role="status"><h3>Dry run results</h3>
+      ${Table({ of: 'Dry run results', columns: PLAN_COLUMNS, rows: plan.data.regions, stacked: true })}</div>`}
+    <h3>Last run in each region</h3>
     ${Answer({ of: runs, what: 'garbage collection status',
       children: ({ regions }) => Table({ of: 'Garbage collection runs', columns: RUN_COLUMNS, rows: regions, stacked: true }) })}
     ${Command({ text: 'roadstead gc plan', children: 'CLI equivalent:' })}`;
