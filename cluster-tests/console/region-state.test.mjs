@@ -95,6 +95,14 @@ test('says which pushes are refused on purpose', () => {
   assert.equal(availability(limited), 'Pushes work, except to prefix team. Pulls work.');
 });
 
+test('says that pushes fail in all regions only if all of them respond', () => {
+  const status = healthyStatus(['a', 'b']);
+  addCondition(status, 'ack_unmet', { pushes: 'no', cause: 'ack' });
+  assert.equal(availability(status), 'Pushes fail in all regions. Pulls work.');
+  status.regions[1].state = 'unreachable';
+  assert.equal(availability(status), 'Pushes fail in a. Pulls work.');
+});
+
 test('says why a cluster tolerates no failure', () => {
   assert.equal(describeIntolerance(healthyStatus(['a'])), 'only one region stores images');
   assert.equal(describeIntolerance(healthyStatus(['a', 'b'])), 'it has fewer than three voters');

@@ -27,7 +27,10 @@ export function availability({ region = 'this region', writable, pushes, pulls, 
   const refusing = conditions.filter(({ code, cause }) => code === 'frozen' || cause === 'quota');
   const exceptions = refusing.length ? `, except to ${list([...new Set(refusing.map(({ subject }) => subject.replace('prefix PREFIX', 'frozen prefixes')))])}` : '';
   const isFrozen = writable && conditions.some(condition => condition.code === 'frozen' && condition.pushes === 'no');
-  const failure = isFrozen ? 'Pushes are frozen in all regions' : `Pushes fail in ${region}${writable ? ' on purpose' : ''}${elsewhere}`;
+  // A region that does not respond may still accept pushes.
+  const failsEverywhere = listsOthers && Object.keys(serving).length > 1 && regions.every(({ state }) => state !== 'unreachable')
+    && Object.values(serving).every(service => service.pushes === 'no');
+  const failure = isFrozen ? 'Pushes are frozen in all regions' : `Pushes fail in ${failsEverywhere ? 'all regions' : region}${writable ? ' on purpose' : ''}${elsewhere}`;
   return `${{ yes: `Pushes work${exceptions}`, degraded: 'Some pushes can fail', no: failure }[pushes]}. ${
     { yes: 'Pulls work', degraded: 'Some pulls fail', no: 'Pulls fail' }[pulls]}.`;
 }

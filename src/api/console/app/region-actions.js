@@ -34,8 +34,8 @@ function Drain({ region: { name, role }, done }) {
   return html`<${Action} label="Drain …" title="Drain ${name}" subject=${role} preview=${preview} run=${run} done=${done}
     command=${sh`roadstead region drain ${name} --grace ${GRACE_MINUTES}m`}>
     <p>${role === 'witness' ? 'A witness stores no replicas, so a drain only prepares its removal.'
-      : `Replicas in this region stop counting toward replication targets and are recreated in other regions. The region accepts pushes for
-        another ${GRACE_MINUTES} minutes.`} Use Resume to undo the drain.</p><//>`;
+      : `Replicas in this region stop counting toward replication targets and are recreated in other regions. After a grace period of
+        ${GRACE_MINUTES} minutes, the region refuses pushes.`} Use Resume to undo the drain.</p><//>`;
 }
 
 /** @param {Props} props */
@@ -115,8 +115,7 @@ function Remove({ region: { name, drain }, status, done }) {
     <${Tolerance} change=${await call('DELETE', regionPath(name))} /><p><a href="#/regions">View all regions</a></p>`;
   return html`<${Action} danger label="Remove …" title="Permanently remove ${name}" subject=${[Boolean(drain), rolesOf(status)]} done=${done}
     preview=${() => ({ load: () => call('GET', `${regionPath(name)}/removal`), view: removalView })} ready=${ready} run=${run}
-    typed=${(/** @type {Fields} */ fields, /** @type {Removal | undefined} */ plan) => ready(fields, plan) ? name : undefined}
-    command=${sh`roadstead region remove ${name}`}>
+    typed=${name} command=${sh`roadstead region remove ${name}`}>
     <p>The region leaves the cluster and its node shuts down. It can rejoin only as a new region.
       ${status.region === name && ' This region serves the console, so continue in the console of another region afterward.'}</p><//>`;
 }

@@ -81,8 +81,8 @@ function DrainProgress({ region: { name, role, state }, drain }) {
   ].filter(Boolean);
   const takesPushes = role !== 'witness' && state !== 'unreachable';
   return html`<section class="health ill"><h2>${remaining.length ? 'Drain in progress' : 'Drain complete'}</h2>
-    <p>${remaining.join(' ') || `No blob or upload depends on ${name}. An administrator can now remove it, or resume it.`}
-      ${takesPushes && (grace > 0 ? ` Pushes are accepted for another ${duration(grace)}.` : ' The region refuses pushes.')}</p></section>`;
+    <p>${remaining.join(' ') || `No blob or upload depends on ${name}. It stays drained until it is removed or resumed.`}
+      ${takesPushes && (grace > 0 ? ` The grace period for pushes ends in ${duration(grace)}.` : ' The region refuses pushes.')}</p></section>`;
 }
 
 /** @param {{ region: RegionMember, maintenance?: Maintenance }} props */
