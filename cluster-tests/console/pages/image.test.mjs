@@ -156,8 +156,9 @@ test("a layer's full digest is copied, and leads to the images that have the lay
   const { page } = context, digest = digestOf('shared layer');
   for (const name of ['layered/one', 'layered/two']) await pushPlatform(name, 'amd64', ['shared layer', name], [], 'v1');
   await go('image/layered/one:v1');
-  await button('Copy command', row('Layers', '1')).click();
+  await row('Layers', '1').waitFor();
   await look('layers');
+  await button('Copy command', row('Layers', '1')).click();
   await row('Layers', '1').getByRole('link', { name: 'Find images with this layer' }).click();
   await page.locator('main[data-page="images"]').getByText('layered/two').first().waitFor();
   assert.ok(page.url().endsWith(`#/images?search=${digest}`));

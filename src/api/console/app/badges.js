@@ -39,7 +39,8 @@ export function Badges({ of }) {
 export const ImageFacts = ({ badges, pulledAt }) => html`<dl class="facts wide badges">
   ${badges && describe(badges).map(({ label, tone, explanation }) => html`
     <div><dt><span class="badge ${tone}">${label}</span></dt><dd>${withCode(explanation)}</dd></div>`)}
-  <div><dt>Last pull</dt><dd><${LastPull} at=${pulledAt} /></dd></div></dl>`;
+  <div><dt>Last pull</dt><dd><${LastPull} at=${pulledAt} />
+    ${!pulledAt && html`<span class="quiet">. Regions report pulls in batches, so recent ones may be missing.</span>`}</dd></div></dl>`;
 
 /**
  * Pulls are reported late, and older releases did not record them all, so a missing time does not mean "never".

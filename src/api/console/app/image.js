@@ -57,7 +57,7 @@ function Where({ name, canReplicate, status }) {
           ${' '}cache reports them seconds after a pull, but any other image must be pushed again.</p>`}
         ${told.absent_platforms && html`<p>No region has <strong>${list(told.absent_platforms)}</strong>. A pull for such a platform fails unless an upstream has it.</p>`}
         ${told.in_use && html`<p>In use in <strong>${clusterNames(told.in_use)}</strong>, so it is not deleted automatically.</p>`}
-        <${Table} of="Replication status of ${name}" columns=${columns} rows=${told.regions} id=${row => row.name} />
+        <${Table} stacked of="Replication status of ${name}" columns=${columns} rows=${told.regions} id=${row => row.name} />
         ${permitted.length > 0 && html`<${Command} text=${sh`roadstead image wait ${name} --regions ${permitted.join()}`}>Wait for replication in a script:<//>`}`;
     }}<//></section>`;
 }

@@ -4,7 +4,7 @@ import { html } from './vendor/preact-htm.js';
 import { named, useLive } from './api.js';
 import { covers } from './permissions.js';
 import { Answer, Command, Failure, Table, Time } from './ui.js';
-import { counted, number, sh, short } from './words.js';
+import { counted, number, sh, short, shortened } from './words.js';
 
 /** @import { PullRow, Pulls, RefusedRow, WhoAmI } from './schemas.js' */
 
@@ -31,7 +31,7 @@ const REFUSED_COLUMNS = [
   ['Client', row => row.subject || '–'],
   ['Region', row => row.region],
   ['Requests', row => number(row.count + row.checks), 'number'],
-  ['Reason', row => row.reason, 'wrap'],
+  ['Reason', row => shortened(row.reason), 'wrap'],
 ];
 
 /** @param {WhoAmI} me @param {string} repository */
