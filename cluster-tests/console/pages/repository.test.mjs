@@ -249,6 +249,8 @@ test('Usage marks a full quota, and the address holds the selected prefix', asyn
   await button('over').click();
   await page.reload();
   await page.getByRole('heading', { name: 'over usage over time' }).waitFor();
+  // A single push has no course over time.
+  await page.getByText('Not enough data yet.').waitFor();
   await look('usage');
   await page.goBack();
   await page.getByRole('heading', { name: 'Total usage over time' }).waitFor();

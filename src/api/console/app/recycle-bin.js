@@ -72,7 +72,7 @@ function Entries({ repository, bin, done }) {
       : ['Image', row => html`<a href="#/images/${row.repository}">${row.repository}${row.tag && `:${row.tag}`}</a>`, 'tag'],
     ['Digest', row => html`<code>${short(row.digest)}</code>`],
     ['Deleted', row => html`<${Time} at=${Date.now() - row.deleted_seconds_ago * 1000} /> by ${row.deleted_by || 'unknown'}`],
-    ['Size', row => row.is_image_kept ? '–' : bytes(row.bytes), 'number'],
+    ['Size', row => row.bytes ? bytes(row.bytes) : '–', 'number'],
     ['Permanent deletion', row => {
       const clusters = bin.in_use?.[`${row.repository}@${row.digest}`];
       if (row.is_image_kept) return 'not while the image exists';

@@ -15,7 +15,7 @@ function Growth({ prefix }) {
   const live = useLive(`/usage/${named(prefix)}`);
   return html`<h2>${prefix === '*' ? 'Total' : prefix} usage over time</h2>
     <${Answer} of=${live} what="usage history">${({ points }) => {
-      if (points.length < 2) return html`<p class="quiet">Not enough data yet.</p>`;
+      if (points[0]?.at_ms === points.at(-1)?.at_ms) return html`<p class="quiet">Not enough data yet.</p>`;
       const [first, last] = [points[0], points.at(-1)];
       const x = at => (at - first.at_ms) / (last.at_ms - first.at_ms || 1) * WIDE;
       const y = size => HIGH - size / (last.bytes || 1) * HIGH;
