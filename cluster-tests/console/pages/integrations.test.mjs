@@ -236,7 +236,7 @@ test('a password needs a username, and an upstream that is down is added with a 
   await button('Close', dialog).click();
   await openAction('Test');
   await submit();
-  await dialog.getByText('login: failed').waitFor();
+  await dialog.getByText('login failed:').waitFor();
   await context.look('upstream-test-failed');
 });
 
@@ -244,7 +244,7 @@ testAction('upstream-test', {
   prepare: t => create(t, UPSTREAM),
   path: 'upstreams',
   label: 'Test',
-  result: ['The upstream is available, but a pull was not tested.', 'layer: not tested'],
+  result: ['The upstream is available, but a pull was not tested.', 'layer not tested:'],
   stored: async () => assert.equal((await stored(UPSTREAM)).trouble, null),
 });
 

@@ -132,7 +132,7 @@ export default function ReplicationPage() {
   const live = useLive('/replication-rules', POLL_INTERVAL_MS);
   /** @type {Column<ReplicationRule>[]} */
   const columns = [
-    ['Rule', rule => rule.name, 'tag'],
+    ['Rule', rule => rule.name],
     ['Remote', ({ direction, remote, prefix, only, except, platforms, labels }) => html`${direction === 'export' ? 'Export to' : 'Import from'} ${remote}
       ${Object.entries({ into: prefix, only, except, platforms, labels }).map(([label, value]) => value.length > 0 && html`
         <div class="quiet">${label} <code>${[value].flat().join(', ')}</code></div>`)}`, 'wrap'],

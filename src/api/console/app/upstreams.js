@@ -40,7 +40,7 @@ function testResult({ why, steps = [] }) {
   return html`${why ? html`<p class="warning">The test failed. Correct the cause, and test again. Cached images are still served.</p>`
     : html`<p>The upstream is available, ${hasPulled ? 'and serves pulls' : 'but a pull was not tested'}.</p>`}
     ${steps.length ? steps.map(({ step, result, detail }) => html`<p class=${result === 'failed' ? 'warning response' : 'response'}>
-      <strong>${step}: ${result.replace('_', ' ')}.</strong> ${withCode(detail)}</p>`) : why && html`<${Warnings} of=${[why]} />`}`;
+      <strong>${step} ${result.replace('_', ' ')}:</strong> ${withCode(detail)}</p>`) : why && html`<${Warnings} of=${[why]} />`}`;
 }
 
 const Test = ({ row, row: { name }, done }) => html`<${Action} label="Test" title="Test connection to ${name}" subject=${settings(row)} done=${done}
@@ -84,7 +84,7 @@ function Pinned({ upstreams, done }) {
 
 const removalPreview = name => ({
   load: () => call('GET', `${upstreamPath(name)}/removal`),
-  view: ({ effects }) => html`<${Warnings} of=${effects} />`,
+  view: ({ effects }) => html`<p>The removal would have these effects:</p><${Warnings} of=${effects} />`,
 });
 
 const Remove = ({ row, row: { name, prefix, user }, done }) => html`<${Action} danger label="Remove …" title="Remove upstream ${name}"
@@ -136,7 +136,7 @@ function Transfers() {
 export default function UpstreamsPage() {
   const live = useLive('/upstreams', 5000);
   const columns = told => [
-    ['Name', row => row.name, 'tag'],
+    ['Name', row => row.name],
     ['Registry', row => html`${row.registry}${row.user && html`<div class="quiet">as ${row.user}</div>`}
       ${row.allow.length > 0 && html`<div class="quiet">only <code>${row.allow.join(', ')}</code></div>`}`, 'wrap'],
     ['Prefix', row => row.prefix ? `${row.prefix}/` : 'none'], ['Cache limits', limits], ['Pulls left', left],

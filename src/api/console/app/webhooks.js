@@ -11,13 +11,15 @@ const DEFAULT_KINDS = ['push', 'delete', 'whole'];
 
 const webhookPath = name => `/webhooks/${encodeURIComponent(name)}`;
 const chosen = fields => Object.keys(KINDS).filter(kind => fields[kind]);
+/** Accepts a prefix as the table shows it, with a slash at the end. */
+const prefixOf = fields => (fields.prefix ?? '').trim().replace(/(.)\/$/, '$1');
 const settings = ({ url, prefix, events, format }) => ({ url, prefix, events, format });
 
 const Add = ({ done }) => html`<${Action} label="Add webhook …" title="Add webhook" done=${done} ready=${it => chosen(it).length > 0}
   command=${it => sh`roadstead webhook add ${it.name?.trim() || 'NAME'} ${it.url || 'URL'} --format ${it.format || 'harbor'} ${[
-    ...option('--prefix', it.prefix?.trim()), ...option('--events', chosen(it).join()),
+    ...option('--prefix', prefixOf(it)), ...option('--events', chosen(it).join()),
     ...option('--secret-stdin', Boolean(it.secret)), ...option('--authorization-stdin', Boolean(it.authorization))]}`}
-  run=${it => call('PUT', webhookPath(it.name.trim()), { url: it.url, format: it.format, prefix: it.prefix.trim() || '*',
+  run=${it => call('PUT', webhookPath(it.name.trim()), { url: it.url, format: it.format, prefix: prefixOf(it) || '*',
     secret: it.secret || undefined, authorization: it.authorization || undefined, events: chosen(it) }, ONLY_NEW).then(() => null)}>${it => html`
   <label>Name<input name="name" required pattern=".*\\w.*" title="Use a-z, 0-9 and dashes" placeholder="ci" autocapitalize="off" /></label>
   <label>Endpoint URL<input name="url" type="url" required placeholder="https://hooks.example.com/registry" /></label>
@@ -97,7 +99,7 @@ const LastDelivery = ({ last }) => last ? html`${last.status ? `HTTP ${last.stat
 export default function WebhooksPage() {
   const live = useLive('/webhooks', 5000);
   const columns = told => [
-    ['Name', row => row.name, 'tag'],
+    ['Name', row => row.name],
     ['Endpoint', row => html`<code>${row.url}</code><div class="quiet">${row.format} format</div>`, 'wrap'],
     ['Events', row => html`${(row.events.length ? row.events : DEFAULT_KINDS).map(kind => KINDS[kind] ?? kind).join(', ')}
       <div class="quiet">${row.prefix === '*' ? 'in all repositories' : `under ${row.prefix}/`}</div>`, 'wrap'],
