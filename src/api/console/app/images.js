@@ -41,8 +41,8 @@ function Repositories({ me }) {
   return html`<h1>Repositories</h1>
     <form class="row" role="search" onSubmit=${event => event.preventDefault()}>
       <${SearchField} label="Search by name, reference, digest or CVE" name="search" pager=${['page', IMAGE_PAGES]}
-        placeholder="web:v1.4, sha256:4f2a or CVE-2021-44228" />
-      <${ChoiceField} label="Sort repositories by" name="sort" choices=${ORDERS} /></form>
+        placeholder="web:v1.4 or CVE-2021-44228" />
+      ${hasList && html`<${ChoiceField} label="Sort repositories by" name="sort" choices=${ORDERS} />`}</form>
     ${term?.host && html`<p class="quiet">The search ignores the host name <span class="response">${term.host}</span>.</p>`}
     ${hasList && html`<${RepositoryList} search=${term.text} me=${me} />`}
     ${!term ? html`<${Loading} of="images" />`
