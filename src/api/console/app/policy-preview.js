@@ -69,7 +69,7 @@ function DryRunView({ key, current, change, coverage: { repositories, is_capped:
   const covered = repositories ? `${isCapped ? 'more than ' : ''}${counted(repositories, 'repository', 'repositories')}` : 'no repository yet';
   const source = !from ? ', the default' : from === prefix ? '' : `, which ${prefix} inherits from ${from}`;
   return html`<p class="response"><strong>${prefix} covers ${covered}.</strong>${suggestion && ` Did you mean ${suggestion.replace(/\/\*$/, '')}?`}
-      ${' '}The policy also applies to repositories that are created later.</p>
+      ${' '}The change also applies to repositories that are created later.</p>
     <p class="response"><code>${key}</code> ${before === after ? 'stays' : html`changes from <code>${before}</code> to`} <code>${after}</code>${source}.</p>
     ${deletions ? html`<p><strong>${deletionCounts(deletions, 'would')}</strong></p>`
       : ['keep', 'untagged'].includes(key) && html`<p><strong>This rule deletes nothing.</strong></p>`}
