@@ -3,10 +3,10 @@
 import assert from 'node:assert/strict';
 import { spawnSync } from 'node:child_process';
 import { test } from 'node:test';
-import { dialogClosed, login, visitor } from '../browser.mjs';
+import { dialogClosed, login, twoPolls, visitor } from '../browser.mjs';
 import { PROGRAM, until } from '../cluster.mjs';
 import { Provider } from '../provider.mjs';
-import { suite } from './suite.mjs';
+import { NARROW, suite } from './suite.mjs';
 
 const context = suite();
 const { cluster, button, fill, go, openAction, row, testAction } = context;
@@ -255,10 +255,22 @@ testAction('reset-password', {
   stored: async () => assert.deepEqual([await statusOf('rita', NEW_PASSWORD), await statusOf('rita', PASSWORD)], [200, 401]),
 });
 
-testAction('change-password', {
-  prepare: async () => (await addUser('carl'), switchTo('carl')),
-  path: 'access', label: 'Change password …', fields: { 'Current password': PASSWORD, 'New password': NEW_PASSWORD, Repeat: NEW_PASSWORD },
-  stored: async () => assert.equal(await statusOf('carl', NEW_PASSWORD), 200),
+// This change ends the session, so the login page reports its success.
+test('change-password: a failure is shown, and a success is stored', async () => {
+  const { dialog, page } = context;
+  await addUser('carl');
+  await switchTo('carl');
+  await page.setViewportSize(NARROW);
+  await go('access');
+  await openAction('Change password …');
+  await fill({ 'Current password': PASSWORD, 'New password': NEW_PASSWORD, Repeat: NEW_PASSWORD });
+  await twoPolls(page);
+  await page.route('**/password', route => route.fulfill({ status: 503, json: { error: { code: 'UNAVAILABLE', message: 'no leader', next: '' } } }), { times: 1 });
+  await submit();
+  await dialog.getByRole('alert').getByText('no leader').waitFor();
+  await submit();
+  await page.getByText('Password changed.').waitFor();
+  assert.equal(await statusOf('carl', NEW_PASSWORD), 200);
 });
 
 testAction('remove-account', {

@@ -46,9 +46,9 @@ const grantList = (grants, until = 'expires') => grants.map((grant, index) => ht
 export function permissionChanges({ replaced, gained, lost, extended, shortened, permissions, is_complete: isComplete }, name) {
   /** @param {string} text @param {Grant[]} grants @param {string} [until] */
   const line = (text, grants, until) => grants.length > 0 && html`<p class="response"><strong>${text}</strong> ${grantList(grants, until)}</p>`;
-  return html`${replaced && html`<p class="response">This replaces the grant ${grantList([replaced], 'expiry')}.</p>`}
+  return html`${replaced && html`<p class="response">This replaces the grant ${grantList([replaced], 'previous expiry')}.</p>`}
     ${line(`${name} gains`, gained)}${line(`${name} loses`, lost)}
-    ${line('Lasts longer:', extended)}${line('Ends sooner:', shortened, 'until now, expires')}
+    ${line('Lasts longer:', extended)}${line('Ends sooner:', shortened, 'previous expiry')}
     ${[gained, lost, extended, shortened].flat().length === 0 && html`<p><strong>The effective permissions of ${name} do not change.</strong></p>`}
     <p class="response">Permissions afterward: ${permissions.length ? grantList(permissions) : 'none'}</p>
     ${!isComplete && html`<p class="quiet">Grants that you may not see can give further access.</p>`}`;

@@ -112,10 +112,10 @@ export default function AccessPage({ me, reloadMe, isAdmin }) {
     <h2>Accounts</h2><${Answer} of=${accounts} what="accounts">${told => html`
       <p class="quiet">${counted(told.accounts.length, 'account')} visible to you.</p>
       <${Table} of="Accounts" columns=${columns} rows=${told.accounts} id=${row => row.name} />`}<//>
+    <${Command} text="roadstead user list">CLI equivalent:<//>
     ${(groups.problem || groups.data?.groups.length > 0) && html`<h2>Groups</h2><${Failure} problem=${groups.problem} />`}
     ${groups.data?.groups.length > 0 && html`<${Table} of="Groups" rows=${groups.data.groups} id=${row => row.name} columns=${[
       ['Group', row => row.name], ['Permissions', row => grants(row, 'group')], ['Members', row => row.members.join(', ') || '–'],
       ...(groups.data.groups.some(mayManage) ? [['Actions', row => mayManage(row) && html`<${MemberActions} group=${row} done=${refresh} />`]] : [])]} />`}
-    ${isAdmin && html`<${Providers} done=${refresh} />`}
-    <${Command} text="roadstead user list">CLI equivalent:<//>`;
+    ${isAdmin && html`<${Providers} done=${refresh} />`}`;
 }
