@@ -28,5 +28,5 @@ export function CachePin({ name }) {
   return html`<div class="row"><p><span class="badge">pinned</span> The cache of ${upstream.name} keeps this tag
       ${pin.platforms.length ? ` for ${list(pin.platforms)}` : ''} up to date, and never evicts it.</p>
     <${Action} label="Unpin …" title="Unpin ${name}" subject=${pin} command=${sh`roadstead upstream unpin ${name}`} run=${unpin} done=${live.again}>
-      <p>The image stays cached, but it can be evicted, and it is no longer updated in advance.</p><//></div>`;
+      <p>The image stays cached, but it can be evicted without the recycle bin, and it is no longer updated in advance.</p><//></div>`;
 }
