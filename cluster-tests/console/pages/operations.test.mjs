@@ -163,7 +163,7 @@ testAction('abort-drill', {
     const { running, reports: [report] } = await drills();
     assert.deepEqual([running, report.unfinished, report.seconds, report.problems[0]], [null, 'aborted', 180, 'admin ended the drill']);
     await button('Close', context.dialog).click();
-    await text('aborted: region-drain of us-east for 3 min').click();
+    await text('aborted: region-drain of us-east, ').click();
     await context.page.locator('details[open]').getByText('admin ended the drill').waitFor();
     await look('drill-aborted');
   },

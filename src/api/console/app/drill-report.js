@@ -51,7 +51,7 @@ export function Report({ report }) {
     : `${report.passed ? '✓ passed' : '✕ failed'}${untestedCount ? ` (${counted(untestedCount, 'check')} not tested)` : ''}`;
   const hasMeasuredPushes = !report.stops_pushes && report.regions.length > 0;
   const outage = hasMeasuredPushes ? seconds(report.write_outage_ms) : report.stops_pushes ? 'planned' : 'not measured';
-  return html`<details><summary>${result}: ${report.scenario} of ${target(report)} for ${duration(report.seconds)},
+  return html`<details><summary>${result}: ${report.scenario} of ${target(report)}${!unfinished && ` for ${duration(report.seconds)}`},
       ${' '}${Time({ at: report.began_ms })}${!unfinished && `; write outage: ${outage}`}</summary>
     ${Warnings({ of: report.problems })}
     ${report.predates_region && html`<p>${report.region} has since been removed, and a new region has taken its name.</p>`}
