@@ -305,7 +305,7 @@ export function adminTests({ current, go, row, button, act, remember }) {
 
   testAs('admin', 'consent is explicit, and covers only the refused grant', async page => {
     const dialog = page.getByRole('dialog'), send = dialog.locator('button.main'), consent = dialog.getByLabel('consent to this change');
-    const refusal = { status: 409, json: { error: { code: 'CONSENT_REQUIRED', message: 'a prefix administrator has the secret' } } };
+    const refusal = { status: 409, json: { error: { code: 'CONSENT_REQUIRED', message: 'a prefix administrator has the secret', next: 'give your consent' } } };
     await page.route('**/api/v1/accounts/lab-ci/grants*', route => route.fulfill(route.request().url().endsWith('?consent=true') ? { json: {} } : refusal));
     await go('access');
     await button('Grant permissions …').click();
