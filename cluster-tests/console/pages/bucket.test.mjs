@@ -81,6 +81,7 @@ test('every page says that pushes fail while the bucket is stopped, until it is 
 
   await go('risk');
   await page.getByText('1 tag cannot be pulled now').waitFor();
+  await page.getByText(`The storage of ${REGION} is failing`).waitFor();
   await go('image/shop/web:v1');
   await context.row('Replication status of shop/web:v1', REGION).getByText('cannot read its bucket').waitFor();
   await go('regions');

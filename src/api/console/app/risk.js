@@ -15,6 +15,8 @@ function Repair({ status }) {
   const unreachable = status.regions.filter(region => region.state === 'unreachable').map(region => region.name);
   const sole = status.regions.reduce((sum, region) => sum + region.sole_copies, 0);
   if (!short && unreachable.length) return html`<p>Any replicas in ${list(unreachable)} are unreachable.</p>`;
+  const failing = status.regions.filter(region => region.object_storage?.read.state === 'failing' || region.nodes.some(node => node.stalled_volumes?.length));
+  if (!short && failing.length) return html`<p>The storage of ${list(failing.map(region => region.name))} is failing, so its replicas may be unreadable.</p>`;
   if (!short && sole) return html`<p>All blobs have the replicas that their policies require, but ${counted(sole, 'blob')} ${sole === 1 ? 'has' : 'have'} only one.</p>`;
   if (!short && status.regions.every(region => !region.blobs_held)) return html`<p>No blobs are stored yet.</p>`;
   if (!short) return html`<p>All blobs are fully replicated.</p>`;
