@@ -447,7 +447,7 @@ test('a drill is seen while it runs, and its report is kept', async () => {
 
 test('a region is put out of service, and back, and roles change', async () => {
   await go('regions/us-east');
-  await act('Maintenance …', { 'Maximum duration (hours)': '1' });
+  await act('Maintenance …', { 'Maximum duration': '1' });
   await go('drills');
   await page.getByRole('heading', { name: 'us-east is in maintenance' }).waitFor();
   await act('End now');

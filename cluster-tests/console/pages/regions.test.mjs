@@ -121,6 +121,14 @@ testAction('start maintenance', {
   },
 });
 
+testAction('extend maintenance', {
+  prepare: t => (t.after(endMaintenance), startMaintenance(SECOND)),
+  path: `regions/${SECOND}`,
+  label: 'Extend maintenance …',
+  fields: { 'Maximum duration': '20' },
+  stored: async () => assert.ok((await cluster.api('GET', '/maintenance')).seconds_left > 19 * 3600),
+});
+
 testAction('end maintenance', {
   prepare: () => startMaintenance(SECOND),
   path: `regions/${SECOND}`,

@@ -73,7 +73,8 @@ function usePreview(action, fields) {
   const current = preview && last.key === key ? last : {};
   const load = async () => {
     if (!preview) return;
-    const pending = { key };
+    // A confirmation that depends on the preview keeps its field during a reload.
+    const pending = { key, previewed: current.previewed };
     setLast(pending);
     const outcome = await preview.load().then(previewed => ({ previewed, isLoaded: true }), problem => ({ problem }));
     setLast(latest => latest === pending ? { key, ...outcome } : latest);

@@ -44,13 +44,15 @@ const Resume = ({ region: { name, role }, done }) => html`<${Action} label="Resu
   <p>Cancels the drain.${role !== 'witness' && ' The region accepts pushes, and its replicas count toward replication targets again.'}</p><//>`;
 
 /** @param {Props} props */
-function StartMaintenance({ region: { name }, status, done }) {
+function SetMaintenance({ region: { name }, status, maintenance, done }) {
   const outOfService = status.regions.filter(region => region.out_of_service).map(region => region.name);
   const run = (/** @type {Fields} */ { hours }) => call('PUT', '/maintenance', { region: name, seconds: 3600 * Number(hours) }).then(() => null);
-  return html`<${Action} label="Maintenance …" submitLabel="Start maintenance" title="Put ${name} into maintenance" subject=${outOfService}
+  const names = maintenance ? { label: 'Extend maintenance …', title: `Extend the maintenance of ${name}` }
+    : { label: 'Maintenance …', submitLabel: 'Start maintenance', title: `Put ${name} into maintenance` };
+  return html`<${Action} ...${names} subject=${outOfService}
     run=${run} done=${done} command=${(/** @type {Fields} */ { hours }) => sh`roadstead maintenance start ${name} --for ${hours || 4}h`}>
     <p>The region gives up leadership, and load balancers route clients to other regions. Only one region can be in maintenance at a time.</p>
-    <label>Maximum duration (hours)<input name="hours" type="number" min="1" max="24" defaultValue="4" required /></label><//>`;
+    <label>Maximum duration (hours from now)<input name="hours" type="number" min="1" max="24" defaultValue="4" required /></label><//>`;
 }
 
 /** @param {{ maintenance: Maintenance, done: () => void }} props */
@@ -125,8 +127,8 @@ export function RegionActions(props) {
   const { region, maintenance, done } = props;
   return html`<div class="buttons left">
     <${region.drain ? Resume : Drain} ...${props} />
-    ${!region.out_of_service ? html`<${StartMaintenance} ...${props} />`
-      : maintenance && html`<${EndMaintenance} maintenance=${maintenance} done=${done} />`}
+    ${maintenance && html`<${EndMaintenance} maintenance=${maintenance} done=${done} />`}
+    ${(maintenance || !region.out_of_service) && html`<${SetMaintenance} ...${props} />`}
     <${PreferLeader} ...${props} />
     ${region.role !== 'witness' && html`<${ChangeRole} ...${props} />`}
     <${SetLocation} ...${props} />

@@ -5,7 +5,7 @@ import { ago } from './words.js';
 
 export const Time = ({ at }) => at
   ? html`<time datetime=${new Date(at).toISOString()} title=${new Date(at).toLocaleString()}>${ago(at)}</time>`
-  : html`<span>never</span>`;
+  : html`<span>none yet</span>`;
 
 /** Renders the backquoted parts of a server message as code. */
 export const withCode = text => String(text ?? '').split(/`([^`]+)`/).map((part, index) => index % 2 ? html`<code>${part}</code>` : part);
