@@ -16,7 +16,8 @@ import { bytes, duration, list, sh, short, shortened } from './words.js';
  */
 
 const PAGE_SIZE = 50;
-const REFRESH_INTERVAL_MS = 10_000;
+/** Each request reads all selected bins, so the list of all repositories is refreshed less often. */
+const REFRESH_INTERVAL_MS = 10_000, ALL_BINS_INTERVAL_MS = 60_000;
 /** The parameters of the address. */
 const SEARCH = 'bin', PAGES = 'bin-page';
 
@@ -29,7 +30,7 @@ export function useRecycleBin(repository) {
   const search = param(SEARCH);
   const query = new URLSearchParams({ limit: String(PAGE_SIZE), ...repository && { repository }, ...isSorted && { sort: 'newest', search } });
   /** @type {ReturnType<typeof usePage<Bin>>} */
-  const page = usePage(`/bin?${query}`, REFRESH_INTERVAL_MS, PAGES);
+  const page = usePage(`/bin?${query}`, repository ? REFRESH_INTERVAL_MS : ALL_BINS_INTERVAL_MS, PAGES);
   // During a rolling upgrade, the request can reach a node of 0.8.0, which rejects `sort`.
   useEffect(() => {
     if (page.problem?.status === 400 && !page.previous) setSorted(false);
