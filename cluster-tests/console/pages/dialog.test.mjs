@@ -30,7 +30,7 @@ test('a secret is copied without a secure context, and a refusal to copy is show
   assert.equal(await page.evaluate(() => isSecureContext), false);
   await startRobot('copied');
   await submit();
-  const copy = button('Copy command', dialog.locator('.outcome')).first();
+  const copy = dialog.locator('.outcome button.copy').first();
   await copy.click();
   await copy.getByText('Copied').waitFor();
   await page.evaluate(() => void (document.execCommand = () => false));

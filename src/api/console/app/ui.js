@@ -38,7 +38,7 @@ function Copy({ text }) {
     getSelection().removeAllRanges();
     setTimeout(setOutcome, 2000);
   };
-  return html`<button type="button" class="copy" onClick=${copy} aria-label="Copy command">${outcome === 'copied' ? 'Copied' : 'Copy'}</button>
+  return html`<button type="button" class="copy" onClick=${copy} aria-label=${outcome === 'copied' ? undefined : 'Copy command'}>${outcome === 'copied' ? 'Copied' : 'Copy'}</button>
     ${outcome === 'failed' && html`<span class="warning" role="alert">The browser refused to copy. Copy the selected text yourself.</span>`}`;
 }
 
