@@ -208,7 +208,7 @@ fn types() -> BTreeMap<&'static str, RoundTrip> {
         PreferLeader PauseCollection ForgetBlobs ExpireUntagged Untagged CollectionPause StartMaintenance EndMaintenance MaintenanceRecord DrillRecord DrillAttempt RecordDrillAttempt ScheduleDrills DrillScheduleRecord TakeOver PlaceRegion Place Pulled Pull CollectPulls PullsReported PullCoverageRecord
         Import MigrateProvenance RecordSync SyncedTag DeleteImages DeleteStep ForgetHistory EcrAuth
         Restore TagMove EmptyBin Binned ExpireTags DueTag SetHold NoteTransfer RecordBackup TransferRecord CountUsage BinnedRecord HoldRecord UsageRecord UsageWalkRecord
-        PutProvider RemoveProvider SignIn LinkAccount PutWebhook RemoveWebhook NoteDelivery Trouble AnnounceWhole ForgetEvents PutScanner RemoveScanner NoteVerdict ScannerRecord VerdictRecord FindingsRecord Finding
+        PutProvider RemoveProvider SignIn LinkAccount PutWebhook RemoveWebhook NoteDelivery DeliveryAttempt Trouble AnnounceWhole ForgetEvents PutScanner RemoveScanner NoteVerdict ScannerRecord VerdictRecord FindingsRecord Finding
         PutReplicationRule RemoveReplicationRule RequestReplicationRun AssignReplicationRun ReportReplicationRun ReplicationRuleRecord ReplicationSettings ReplicationRun
         ApplyConfiguration ConfigurationStep UpdateAccount ChangeDelegatedPolicy
         RecordFailureDomain FailureDomainsRecord NoteSighting SightingsRecord Sighting

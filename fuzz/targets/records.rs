@@ -62,7 +62,7 @@ const RECORDS: &[fn(&[u8])] = records! {
     PutUpstream RemoveUpstream CheckedTag NoteSighting SightingsRecord Sighting PulledManifest NoteAllowance Allowance UpstreamRecord Pin
     Import MigrateProvenance RecordSync SyncedTag DeleteImages DeleteStep ForgetHistory EcrAuth
     Restore TagMove EmptyBin Binned ExpireTags DueTag SetHold NoteTransfer RecordBackup TransferRecord CountUsage BinnedRecord HoldRecord UsageRecord UsageWalkRecord
-    PutProvider RemoveProvider SignIn LinkAccount PutWebhook RemoveWebhook NoteDelivery Trouble AnnounceWhole ForgetEvents PutScanner RemoveScanner NoteVerdict ScannerRecord VerdictRecord FindingsRecord Finding
+    PutProvider RemoveProvider SignIn LinkAccount PutWebhook RemoveWebhook NoteDelivery DeliveryAttempt Trouble AnnounceWhole ForgetEvents PutScanner RemoveScanner NoteVerdict ScannerRecord VerdictRecord FindingsRecord Finding
     PutReplicationRule RemoveReplicationRule RequestReplicationRun AssignReplicationRun ReportReplicationRun ReplicationRuleRecord ReplicationSettings ReplicationRun
     RecordFailureDomain FailureDomainsRecord
     RecordBucket BucketRecord BucketClaim BlockRegion NoteInspection PutIssuerKeys UpdateInUse InUseRecord

@@ -10,7 +10,7 @@ import { list, number, sh, short, shortened } from './words.js';
 /**
  * @import { Fields } from './dialog.js'
  * @import { Column } from './ui.js'
- * @import { Block, BlockChange, BlockPreview, Blocks as BlockList } from './schemas.js'
+ * @import { Block, BlockChangeWithEffects, BlockPreview, Blocks as BlockList } from './schemas.js'
  */
 
 const PAGE_SIZE = 20;
@@ -49,7 +49,7 @@ export function BlockImage({ digest, block, done }) {
    * @param {{ previewed: BlockPreview }} context
    */
   const run = async ({ reason }, { previewed }) => {
-    const { pending_regions: pending } = /** @type {BlockChange} */ (await call('PUT', pathOf(previewed.digest), { reason }));
+    const { pending_regions: pending } = /** @type {BlockChangeWithEffects} */ (await call('PUT', pathOf(previewed.digest), { reason }));
     return pending.length ? html`<p>The block was saved.</p>${pendingWarning(pending)}` : null;
   };
   return html`<${Action} danger label=${block ? 'Change block reason …' : 'Block image …'} submitLabel=${block && 'Replace reason'}
@@ -65,7 +65,7 @@ export function BlockImage({ digest, block, done }) {
 function Unblock({ block, done }) {
   const path = pathOf(block.digest);
   const run = async () => {
-    const { pending_regions: pending } = /** @type {BlockChange} */ (await call('DELETE', path));
+    const { pending_regions: pending } = /** @type {BlockChangeWithEffects} */ (await call('DELETE', path));
     return pending.length ? html`<p>The block was lifted.</p>
       <p class="warning">${list(pending)} did not confirm the change, and may refuse the image until reconnected.</p>` : null;
   };

@@ -32,13 +32,8 @@ export type AccessPlan = {
   was_member: boolean | null;
 };
 
-export type AllowedChanges = {
-  edit: Array<string>;
-  manage: boolean;
-  revoke: Array<string>;
-};
-
 export type Account = {
+  allowed?: AllowedChanges | null;
   ci: Ci | null;
   created_at_ms: number;
   created_by: string;
@@ -72,6 +67,12 @@ export type AllowedActions = {
   replicate: boolean;
   restore: boolean;
   roll_back: boolean;
+};
+
+export type AllowedChanges = {
+  edit: Array<string>;
+  manage: boolean;
+  revoke: Array<string>;
 };
 
 export type ArbiterReport = {
@@ -143,12 +144,6 @@ export type Block = {
   by: string;
   digest: string;
   reason: string;
-};
-
-export type BlockChange = {
-  digest: string;
-  manifests: Array<string> | null;
-  pending_regions: Array<string>;
 };
 
 export type BlockChangeWithEffects = {
@@ -229,6 +224,19 @@ export type CiSpec = {
   session?: string | null;
 };
 
+export type ComparedLayer = {
+  bytes: number;
+  digest: string;
+  in_current: boolean;
+  in_previous: boolean;
+};
+
+export type ComparedSetting = {
+  current: string | null;
+  name: string;
+  previous: string | null;
+};
+
 export type Condition = {
   audience: ConditionAudience;
   cause?: string | null;
@@ -298,35 +306,10 @@ export type ConsumerPaths = {
   warnings: Array<string>;
 };
 
-export type ComparedLayer = {
-  bytes: number;
-  digest: string;
-  in_current: boolean;
-  in_previous: boolean;
-};
-
-export type ComparedSetting = {
-  current: string | null;
-  name: string;
-  previous: string | null;
-};
-
-export type ImageComparison = {
-  platforms: Array<PlatformComparison>;
-};
-
-export type PlatformComparison = {
-  current: string | null;
-  error: string | null;
-  layers: Array<ComparedLayer>;
-  platform: string | null;
-  previous: string | null;
-  settings: Array<ComparedSetting>;
-};
-
 export type Contents = {
   allowed: AllowedActions;
   badges: Badges | null;
+  blocks: Array<Block> | null;
   config: unknown;
   config_error: string | null;
   digest: string;
@@ -338,15 +321,6 @@ export type Contents = {
   referrers: Array<Referrer>;
   repository: string;
   staleness_ms: number | null;
-};
-
-export type CopyPlan = {
-  digest: string;
-  host_name: string | null;
-  is_new_repository: boolean;
-  previous: string | null;
-  repository: string;
-  tag: string | null;
 };
 
 export type CopiedImage = {
@@ -364,6 +338,15 @@ export type CopiesLimit = {
   copies: number;
   prefix: string;
   regions: number;
+};
+
+export type CopyPlan = {
+  digest: string;
+  host_name: string | null;
+  is_new_repository: boolean;
+  previous: string | null;
+  repository: string;
+  tag: string | null;
 };
 
 export type Coverage = {
@@ -569,12 +552,18 @@ export type DrillStarted = {
   stops_pushes?: boolean;
 };
 
+export type DrillTiming = {
+  elapsed_ms: number;
+  fault_seconds: number;
+};
+
 export type DrillUnfinished = "refused" | "aborted";
 
 export type Drills = {
   reports: Array<DrillReport>;
   running: Maintenance | null;
   schedule?: DrillSchedule | null;
+  timing?: DrillTiming | null;
 };
 
 export type Emptied = {
@@ -760,6 +749,7 @@ export type GrantSource = {
 };
 
 export type Group = {
+  allowed?: AllowedChanges | null;
   grants: Array<Grant>;
   members: Array<string>;
   name: string;
@@ -792,6 +782,10 @@ export type Hold = {
 
 export type Holds = {
   holds: Array<Hold>;
+};
+
+export type ImageComparison = {
+  platforms: Array<PlatformComparison>;
 };
 
 export type ImageRow = {
@@ -896,6 +890,21 @@ export type JoinInvitation = {
   token: string | null;
   voters: FromTo;
   warnings: Array<string>;
+};
+
+export type KeptTag = {
+  reference: string;
+  rule: string;
+  until_ms: number | null;
+};
+
+export type LastDelivery = {
+  at_ms: number;
+  event: number;
+  image: string | null;
+  is_accepted: boolean;
+  kind: string | null;
+  status: number | null;
 };
 
 export type LastDrill = {
@@ -1116,15 +1125,18 @@ export type Placed = {
   region: string;
 };
 
-export type KeptTag = {
-  reference: string;
-  rule: string;
-  until_ms: number | null;
-};
-
 export type PlannedDeletion = {
   due_at_ms: number | null;
   reference: string;
+};
+
+export type PlatformComparison = {
+  current: string | null;
+  error: string | null;
+  layers: Array<ComparedLayer>;
+  platform: string | null;
+  previous: string | null;
+  settings: Array<ComparedSetting>;
 };
 
 export type Policies = {
@@ -2193,6 +2205,11 @@ export type Upstream = {
   user: string | null;
 };
 
+export type UpstreamErrors = {
+  errors: Record<string, string> | null;
+  region: string;
+};
+
 export type UpstreamPin = {
   image: string;
   platforms: Array<string>;
@@ -2268,6 +2285,7 @@ export type UpstreamWithEffects = {
 };
 
 export type Upstreams = {
+  regions: Array<UpstreamErrors>;
   upstreams: Array<Upstream>;
 };
 
@@ -2315,6 +2333,7 @@ export type Webhook = {
   has_ca: boolean;
   is_paused: boolean;
   is_signed: boolean;
+  last_delivery: LastDelivery | null;
   name: string;
   next_event: number;
   prefix: string;
@@ -2351,6 +2370,7 @@ export type WebhookTrouble = {
 export type Webhooks = {
   first_event: number;
   next_event: number;
+  records_deliveries: boolean;
   webhooks: Array<Webhook>;
 };
 
