@@ -45,6 +45,8 @@ proptest! {
                 }
                 let is_blocked = view.manifest_block(&digest(m)).unwrap().is_some();
                 prop_assert_eq!(is_blocked, model.values().any(|parts| parts.contains(&m)));
+            }
+            for m in 100..105 {
                 let parts = view.block_parts(&digest(m)).unwrap();
                 let covering = model.iter().filter(|(_, covered)| covered.iter().any(|part| parts.contains(&digest(*part))));
                 let expected = BTreeSet::from_iter(covering.map(|(blocked, _)| digest(*blocked).to_string()));
