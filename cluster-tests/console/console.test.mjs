@@ -507,6 +507,18 @@ test('a region dies, and comes back, while the page is open', async () => {
     return page.getByText(`${{ yes: 'Pushes work', degraded: 'Some pushes can fail' }[pushes]}. ${{ yes: 'Pulls work', degraded: 'Some pulls fail' }[pulls]}.`).isVisible();
   });
   await accessible(page);
+  for (const [region, label, text] of [
+    ['ap-south', 'Remove …', 'ap-south is unreachable, so it cannot be drained'],
+    ['ap-south', 'Prefer as leader …', 'it can lead only after it returns'],
+    ['us-east', 'Change to learner …', 'Unreachable now: ap-south.'],
+  ]) {
+    await go(`regions/${region}`);
+    await button(label, page.locator(`main[data-page="regions/${region}"]`)).click();
+    await page.getByRole('dialog').getByText(text).waitFor();
+    await button('Cancel').click();
+    await dialogClosed(page);
+  }
+  await go('regions');
   cluster.serve('ap-south');
   await page.getByRole('heading', { name: 'Cluster healthy' }).waitFor({ timeout: 60_000 });
   await page.locator('.events').getByText('ap-south is up').waitFor();

@@ -140,7 +140,7 @@ test("a grant shows the CLI's warning first, and is not saved if its effect has 
   const warning = await dialog.locator('.preview .warning').textContent();
   await cluster.api('PUT', '/accounts/alma/grants', { grant: 'alpha/*:pull,push,delete' });
   await submit();
-  await dialog.getByText('the effect has changed since the preview').waitFor();
+  await dialog.getByText('the effect changed after the preview').waitFor();
   await dialog.getByText('alma loses alpha/*:push,delete').waitFor();
   assert.deepEqual(texts(await account('alma')), ['alpha/*:pull,push,delete']);
 

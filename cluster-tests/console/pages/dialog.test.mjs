@@ -56,6 +56,8 @@ test('a dialog cannot be left while it works, and keeps its result', async () =>
   await page.locator('main[data-page="regions"]').waitFor();
   held.resolve();
   await assertSecret('slow', await dialog.locator('.outcome code').first().textContent());
+  await dialog.getByRole('heading').click();
+  await page.keyboard.press('Escape');
   await twoPolls(page);
   await dialog.getByText('It will not be shown again').waitFor();
 });
@@ -129,4 +131,9 @@ test('a login over plain HTTP that the operator has not allowed says why it fail
   await page.getByLabel('Password').fill(strict.password);
   await page.getByLabel('Password').press('Enter');
   await page.getByRole('alert').getByText('Open the console over HTTPS').waitFor();
+});
+
+test('the login page says why a session has ended', async () => {
+  await context.page.context().clearCookies();
+  await context.page.getByText('Your session has ended').waitFor();
 });

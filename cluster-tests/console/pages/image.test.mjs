@@ -357,3 +357,17 @@ test('a block that a region has not confirmed says so', async () => {
   await dialog.locator('button.main').click();
   await dialog.getByText(`${REGIONS[2]} did not confirm the current blocks`).waitFor();
 });
+
+test('a block by tag says so if the tag has moved since the preview', async () => {
+  const { dialog } = context;
+  const { digest } = await cluster.image('moved/app', { tag: 'v1' });
+  await go('policies');
+  await context.openAction('Block image …');
+  await context.fill({ 'Digest, image ID': 'moved/app:v1', Reason: 'malware' });
+  await context.button('Preview', dialog).click();
+  await dialog.getByText(digest).waitFor();
+  await cluster.image('moved/app', { tag: 'v1' });
+  await dialog.locator('button.main').click();
+  await dialog.getByText('moved/app:v1 now points to another image').waitFor();
+  assert.ok((await cluster.api('GET', '/blocks')).blocks.some(block => block.digest === digest));
+});

@@ -129,7 +129,7 @@ test('a change that refuses every pull needs a typed confirmation', async () => 
 });
 
 test("a blank value unsets nothing, and a colleague's value is not replaced silently", async () => {
-  const { dialog } = context;
+  const { page, dialog } = context;
   await setPolicy('raced', { 'quota-tags': 5 });
   await go('policies');
   await openAction('Set policy …');
@@ -139,8 +139,23 @@ test("a blank value unsets nothing, and a colleague's value is not replaced sile
   await preview({ Value: '9' }, 'changes from 5 to 9');
   await setPolicy('raced', { 'quota-tags': 7 });
   await save().click();
-  await dialog.getByText('It replaced quota-tags=7, which was set after the preview.').waitFor();
+  await dialog.getByRole('alert').getByText('the effect changed after the preview').waitFor();
+  await dialog.getByText('changes from 7 to 9').waitFor();
+  await assertStored('raced', { 'quota-tags': 7 });
+  await page.route('**/api/v1/policies/raced', route => setPolicy('raced', { 'quota-tags': 8 }).then(() => route.fallback()));
+  await save().click();
+  await dialog.getByText('It replaced quota-tags=8, which was set after the preview.').waitFor();
   await assertStored('raced', { 'quota-tags': 9 });
+});
+
+test('a repository that appears after the preview does not become public unseen', async () => {
+  await go('policies');
+  await openAction('Set policy …');
+  await preview({ 'Repository prefix': 'late', Key: 'visibility', Value: 'public' }, 'No existing private repository becomes public');
+  await cluster.image('late/app', { tag: 'v1' });
+  await save().click();
+  await context.dialog.locator('.preview').getByText('late/app').waitFor();
+  assert.equal((await fetch(`${cluster.url()}/v2/late/app/tags/list`)).status, 401);
 });
 
 test('the address holds the effective policy, which offers to lift an inherited freeze', async () => {

@@ -255,3 +255,36 @@ test('Usage marks a full quota, and the address holds the selected prefix', asyn
   await page.goBack();
   await page.getByRole('heading', { name: 'Total usage over time' }).waitFor();
 });
+
+test('a restore brings back nothing that was deleted after its dialog was opened', async () => {
+  const { dialog } = context;
+  await push('late/bin', 'kept');
+  await push('late/bin', 'v1');
+  await remove('late/bin:v1');
+  await go('images/late/bin');
+  await openAction('Restore …', row('Recycle bin', 'v1'));
+  await push('late/bin', 'v1', 'of a colleague');
+  await remove('late/bin:v1');
+  await submit();
+  await dialog.getByRole('alert').getByText('it has since been pushed again').waitFor();
+  await button('Cancel', dialog).click();
+
+  await openAction('Restore all …');
+  await preview();
+  await dialog.getByText('Selected deletions: v1').waitFor();
+  await push('late/bin', 'leak');
+  await remove('late/bin:leak');
+  await submit();
+  await dialog.getByText('Selected deletions: leak, v1').waitFor();
+  assert.deepEqual(await tagNames('late/bin'), ['kept']);
+});
+
+test('the search leads to a deleted tag whose image still exists, also from the URL in an error', async () => {
+  for (const tag of ['a', 'b']) await push('found/bin', tag, 'same');
+  await remove('found/bin:b');
+  for (const text of ['found/bin:b', `${cluster.url()}/v2/found/bin/manifests/b:`]) {
+    await go(`images?search=${encodeURIComponent(text)}`);
+    await context.page.getByRole('link', { name: 'in the recycle bin' }).click();
+    await button('Restore …', row('Recycle bin', 'b')).waitFor();
+  }
+});

@@ -70,15 +70,10 @@ const lockoutWarning = patterns => patterns.length > 0 && html`<p class="warning
 export const planned = ({ change, describe, run, typed }) => ({
   preview: fields => ({
     load: () => loadPlan(change(fields)),
+    effect: effectOf,
     view: plan => plan ? html`${describe?.(plan, fields)}${Warnings({ of: plan.warnings })}${lockoutWarning(plan.lost_admin)}`
       : html`<p class="warning">The effect is unknown, because an older node has responded. Check that you keep your own admin permission.</p>`,
   }),
   typed: (_, plan) => typed ?? (plan?.lost_admin.length ? 'remove my admin' : undefined),
-  async run(fields, { previewed }) {
-    const plan = await loadPlan(change(fields));
-    if (plan && effectOf(plan) !== effectOf(previewed)) {
-      throw Object.assign(new Error('Nothing was saved, because the effect has changed since the preview.'), { next: 'Check the new preview.' });
-    }
-    return run(fields, previewed);
-  },
+  run: (fields, { previewed }) => run(fields, previewed),
 });

@@ -48,9 +48,16 @@ export function BlockImage({ digest, block, done }) {
    * @param {Fields} fields
    * @param {{ previewed: BlockPreview }} context
    */
-  const run = async ({ reason }, { previewed }) => {
+  const run = async (fields, { previewed }) => {
+    const { reason } = fields, image = target(fields);
     const { pending_regions: pending } = /** @type {BlockChangeWithEffects} */ (await call('PUT', pathOf(previewed.digest), { reason }));
-    return pending.length ? html`<p>The block was saved.</p>${pendingWarning(pending)}` : null;
+    const now = image === previewed.digest ? previewed : await /** @type {Promise<BlockPreview>} */ (call('GET', pathOf(image))).catch(() => null);
+    if (now?.digest === previewed.digest && !pending.length) return null;
+    return html`<p>The block of <code>${previewed.digest}</code> was saved.</p>
+      ${now?.digest !== previewed.digest && html`<p class="warning">${now
+        ? html`<strong>${image} now points to another image,</strong> <code>${short(now.digest)}</code>. To block that too, repeat this action.`
+        : `Failed to check whether ${image} still points to that image.`}</p>`}
+      ${pending.length > 0 && pendingWarning(pending)}`;
   };
   return html`<${Action} danger label=${block ? 'Change block reason …' : 'Block image …'} submitLabel=${block && 'Replace reason'}
     title=${block ? 'Change the reason of the block' : 'Block an image in every repository'} subject=${[digest, block]} preview=${preview} run=${run} done=${done}

@@ -1,7 +1,7 @@
 // Deletes a tag or image after a preview, and restores deleted ones.
 
 import { html, useEffect, useRef, useState } from './vendor/preact-htm.js';
-import { call } from './api.js';
+import { call, named } from './api.js';
 import { Action } from './dialog.js';
 import { clusterNames } from './in-use.js';
 import { Command, Warnings } from './ui.js';
@@ -11,7 +11,7 @@ import { counted, list, option, sh, short, shortened } from './words.js';
  * @import { Problem } from './api.js'
  * @import { Fields } from './dialog.js'
  * @import { AllowedActions, DeleteReport, RestoredWithEffects } from './schemas.js'
- * @typedef {{name: string, report: DeleteReport}} Deletion
+ * @typedef {{name: string, digest?: string, report: DeleteReport}} Deletion
  * @typedef {{name: string, since?: number}} RestoreRequest
  */
 
@@ -50,7 +50,7 @@ export function Delete({ name, digest, label, kind, done }) {
     preview: () => ({ load: () => call('POST', '/deletions', { name, dry_run: true }), view: consequences }),
     typed: (_, report) => report?.permanent ? 'delete' : undefined,
     run: async (_, { previewed }) => {
-      done({ name, report: await call('POST', '/deletions', { name, plan: previewed?.plan }) });
+      done({ name, digest, report: await call('POST', '/deletions', { name, plan: previewed?.plan }) });
       return null;
     },
   };
@@ -77,11 +77,23 @@ export function restoreResult(results) {
   return { view, hasWarnings: warnings.length > 0 };
 }
 
-/** @param {RestoreRequest} request */
-async function restore(request) {
+/**
+ * The server restores a tag to the last image that it had, so this first checks that the image is `digest`.
+ * @param {RestoreRequest} request
+ * @param {string} [digest]
+ */
+async function restore(request, digest) {
+  const tag = /^[^@]+:(.+)$/.exec(request.name)?.[1];
+  if (tag && digest) {
+    /** @type {{moves: {digest: string | null}[]}} */
+    const { moves } = await call('GET', `/history/${named(request.name)}`);
+    const last = moves.find(move => move.digest)?.digest;
+    if (last && last !== digest) {
+      throw { message: `${request.name} was not restored, because it has since been pushed again, as ${short(last)}.`, next: 'Cancel to see the current state.' };
+    }
+  }
   /** @type {RestoredWithEffects} */
   const result = await call('POST', '/restore', request);
-  const tag = /^[^@]+:(.+)$/.exec(request.name)?.[1];
   if (tag && !result.tags.includes(tag)) {
     throw { message: `${request.name} was pushed again meanwhile, and was not changed.`, next: 'Roll the tag back in its history.' };
   }
@@ -100,11 +112,11 @@ export function Restore({ label, request, digest, others = [], isImageKept, done
   /** @param {Fields} fields */
   const run = async fields => {
     const [first, ...rest] = requests(fields);
-    const results = [await restore(first)];
+    const results = [await restore(first, digest)];
     /** @type {string[]} */
     const failures = [];
     for (const other of rest) {
-      await restore(other).then(result => results.push(result), (/** @type {Problem} */ { message }) =>
+      await restore(other, digest).then(result => results.push(result), (/** @type {Problem} */ { message }) =>
         failures.push(`Failed to restore ${other.name}: ${message} (try again on the repository's page)`));
     }
     const { view, hasWarnings } = restoreResult(results);
@@ -112,6 +124,7 @@ export function Restore({ label, request, digest, others = [], isImageKept, done
   };
   return html`<${Action} label=${label} submitLabel="Restore" title="Restore ${shortened(request.name)}" subject=${[request, digest, others]}
     command=${command} run=${run} done=${done}>
+    ${digest && html`<p>Image: <code>${short(digest)}</code></p>`}
     <p>${isImageKept ? 'The image still exists. The tag points to it again in all regions, with its original push time.'
       : 'The image is restored in all regions, with its platforms, its signatures and its original push time.'}</p>
     ${others.length > 0 && html`<fieldset class="choice stacked"><legend>Also restore its other tags</legend>
@@ -145,12 +158,12 @@ export function useDeletion(reload) {
   };
   let notice;
   if (last.deletion) {
-    const { name, report } = last.deletion;
+    const { name, digest, report } = last.deletion;
     // Without `since`, restoring a digest could also restore tags that were deleted earlier.
     const request = name.includes('@') ? { name, since: report.since } : { name };
     notice = html`<${Notice} key="deleted ${name}"><p>Deleted <strong>${shortened(name)}</strong>${report.permanent && ' permanently'}.</p>
       ${!report.permanent && html`
-        ${last.canUndo && html`<${Restore} label="Undo …" request=${request} isImageKept=${!report.manifests.length} done=${onRestored} />`}
+        ${last.canUndo && html`<${Restore} label="Undo …" request=${request} digest=${digest} isImageKept=${!report.manifests.length} done=${onRestored} />`}
         <${Command} text=${undeleteCommand(request)}>${last.canUndo ? 'CLI equivalent:' : 'A user who may push and delete can undo this:'}<//>`}<//>`;
   }
   return { notice, isDeleted: Boolean(last.deletion), onDeleted, onRestored };

@@ -13,8 +13,9 @@ import { Command, Failure, Loading, Warnings } from './ui.js';
 
 /**
  * The server's account of what a change would do. The change cannot be submitted before it has been shown.
+ * With `effect`, it is loaded again before the change, which is refused if that part of it differs.
  * @template P
- * @typedef {{ load: () => Promise<P>, view: (previewed: P) => unknown }} Preview
+ * @typedef {{ load: () => Promise<P>, view: (previewed: P) => unknown, effect?: (previewed: P) => unknown }} Preview
  */
 
 /**
@@ -79,6 +80,11 @@ function usePreview(action, fields) {
     const outcome = await preview.load().then(previewed => ({ previewed, isLoaded: true }), problem => ({ problem }));
     setLast(latest => latest === pending ? { key, ...outcome } : latest);
   };
+  const confirm = async () => {
+    if (!preview?.effect) return;
+    const [shown, now] = [/** @type {P} */ (current.previewed), await preview.load()].map(previewed => JSON.stringify(preview.effect?.(previewed)));
+    if (shown !== now) throw { message: 'Nothing was saved, because the effect changed after the preview.', next: 'Check the new preview.' };
+  };
   const hasFields = key !== '{}', isMissing = Boolean(preview) && !current.isLoaded;
   const content = current.isLoaded ? preview?.view(/** @type {P} */ (current.previewed))
     : current.key || !hasFields ? !current.problem && Loading({ of: 'preview' })
@@ -87,7 +93,7 @@ function usePreview(action, fields) {
   const view = preview && html`
     ${(hasFields || current.problem) && html`<button type=${isMissing ? 'submit' : 'button'} onClick=${isMissing ? undefined : load}>Preview</button>`}
     ${Failure({ problem: current.problem })}<div class="preview" aria-live="polite">${content}</div>`;
-  return { view, load, isMissing, previewed: current.previewed };
+  return { view, load, confirm, isMissing, previewed: current.previewed };
 }
 
 /**
@@ -152,6 +158,7 @@ function Dialog({ action, isOutdated, onClosed }) {
     /** @type {Progress} */
     let outcome;
     try {
+      await preview.confirm();
       outcome = { result: await action.run(values, { previewed: preview.previewed, stop: running.current.signal }) ?? null };
     } catch (problem) {
       outcome = { problem: /** @type {Problem} */ (problem) };
@@ -173,8 +180,11 @@ function Dialog({ action, isOutdated, onClosed }) {
   };
   /** Browsers let a second Escape close a dialog that refused the first. */
   const onClose = () => running.current ? dialog.current?.showModal() : onClosed();
-  /** @param {Event} event */
-  const onCancel = event => running.current && event.preventDefault();
+  /**
+   * A result with text to copy may be a secret, which one stray Escape must not discard.
+   * @param {Event} event
+   */
+  const onCancel = event => (running.current || dialog.current?.querySelector('.outcome .copy')) && event.preventDefault();
   /** @param {Event & { target: Element }} event */
   const closeOnLink = ({ target }) => target.closest('a') && close();
 

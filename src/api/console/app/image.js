@@ -104,7 +104,7 @@ function Config({ told }) {
   if (!told.config) return null;
   const config = readConfig(told.config);
   const facts = [
-    ['Platform', config.platform], ['Created', config.created && html`<${Time} at=${Date.parse(config.created)} />`],
+    ['Platform', config.platform], ['Created', Date.parse(config.created) > 0 && html`<${Time} at=${Date.parse(config.created)} />`],
     ['Command', config.command], ['User', config.user], ['Working directory', config.workingDir],
     ['Ports', config.ports.join(', ')], ['Environment', config.env.join('\n')],
     ['Labels', config.labels.map(pair => pair.join('=')).join('\n')],

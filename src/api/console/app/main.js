@@ -190,7 +190,7 @@ function Console({ me, reloadMe }) {
   const current = route.name === 'image' ? 'images' : route.name;
   const group = Object.values(GROUPS).find(names => names.includes(current));
   const [logoutProblem, setLogoutProblem] = useState();
-  const logout = () => call('DELETE', '/session').then(() => dispatchEvent(new Event('logged-out')),
+  const logout = () => call('DELETE', '/session').then(() => dispatchEvent(new CustomEvent('logged-out', { detail: '' })),
     ({ message }) => setLogoutProblem({ message: 'Failed to log out. You may still be logged in.', next: `${message} Try again.` }));
   const toMain = event => {
     event.preventDefault();
@@ -221,7 +221,8 @@ function App() {
   useEffect(() => {
     look();
     const leave = ({ detail }) => {
-      if (detail) setNotice(detail);
+      // A refused request gives no reason, and must not replace that of a logout or a password change.
+      setNotice(known => detail ?? known ?? 'Your session has ended. Log in again.');
       setMe(null);
     };
     addEventListener('logged-out', leave);

@@ -77,6 +77,13 @@ function DryRunView({ key, current, change, coverage: { repositories, is_capped:
     ${skipNotice(change)}${deletions && deletionTables(prefix, deletions)}`;
 }
 
+/**
+ * Omits the counts of tags, which change with every push to a busy prefix.
+ * @param {DryRun} dryRun
+ */
+const effectOf = ({ key, current, change }) => [current.effective[key], change.effective[key], change.closed_prefixes,
+  change.deletions?.needs_confirmation, WITHOUT_WARNINGS[key] === NOTHING_PUBLIC && change.warnings];
+
 /** @param {Proposal} proposal @returns {Promise<DryRun>} */
 async function loadDryRun({ prefix, key, value }) {
   const query = new URLSearchParams(value === undefined ? { unset: key } : { set: `${key}=${value}` });
@@ -108,7 +115,7 @@ async function save({ prefix, key, value }, dryRun) {
  * @returns {Pick<ActionProps<DryRun>, 'preview' | 'typed' | 'command' | 'run'>}
  */
 export const policyChange = proposalOf => ({
-  preview: fields => ({ load: () => loadDryRun(proposalOf(fields)), view: DryRunView }),
+  preview: fields => ({ load: () => loadDryRun(proposalOf(fields)), view: DryRunView, effect: effectOf }),
   // The CLI asks for confirmation too before a prefix refuses every pull.
   typed: (_, dryRun) => dryRun?.change.closed_prefixes?.length ? 'refuse' : undefined,
   command(fields) {

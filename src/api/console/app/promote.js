@@ -77,15 +77,10 @@ export function Promote({ repository, digest, tag, done }) {
     title: `Promote ${repository}${tag ? `:${tag}` : `@${short(digest)}`}`,
     subject: source,
     command: fields => sh`roadstead image copy ${source} ${destination(fields)}`,
-    preview: fields => ({ load: () => plan(fields), view: consequences }),
+    preview: fields => ({ load: () => plan(fields), view: consequences, effect: previewed => previewed.previous }),
     typed: (_, previewed) => previewed?.host_name ? 'create' : undefined,
     isStoppable: true,
-    run: async (fields, { previewed, stop }) => {
-      if ((await plan(fields)).previous !== previewed?.previous) {
-        throw { message: 'The destination tag changed after the preview, so nothing was copied.', next: 'Check the new preview.' };
-      }
-      return result(await copy({ source, destination: destination(fields) }, stop));
-    },
+    run: async (fields, { stop }) => result(await copy({ source, destination: destination(fields) }, stop)),
     done,
   };
   return html`<${Action} ...${action}>

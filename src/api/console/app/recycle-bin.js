@@ -49,6 +49,18 @@ const binRows = manifests => manifests.flatMap(entry => (entry.tags.length ? ent
   others: entry.tags.filter(other => other !== tag).map(other => `${entry.repository}:${other}`),
 }))).sort((one, other) => (other.since ?? 0) - (one.since ?? 0) || Number(!one.tag) - Number(!other.tag));
 
+/**
+ * Lists the latest deletions, down to the log index `since`.
+ * @param {Bin} bin
+ * @param {number} since
+ */
+function undoneDeletions({ manifests, last }, since) {
+  const isSelected = (/** @type {BinnedManifest} */ entry) => (entry.since ?? 0) >= since;
+  const rows = binRows(manifests.filter(isSelected));
+  return html`<p><strong>Selected deletions:</strong> ${rows.map(row => row.tag || short(row.digest)).join(', ') || 'none'}${
+    last && manifests.every(isSelected) && ', and earlier ones'}</p>`;
+}
+
 /** @param {{repository: string, rows: Row[], done: () => void}} props */
 function RestoreAll({ repository, rows, done }) {
   const deletions = rows.filter((row, index) => row.since && row.since !== rows[index - 1]?.since);
@@ -56,8 +68,14 @@ function RestoreAll({ repository, rows, done }) {
   const request = ({ since }) => ({ name: repository, since: since ? Number(since) : undefined });
   /** @param {Fields} fields */
   const run = async fields => restoreResult([await call('POST', '/restore', request(fields))]).view;
+  /** @type {(fields: Fields) => import('./dialog.js').Preview<Bin>} */
+  const preview = ({ since }) => ({
+    load: () => call('GET', `/bin?${new URLSearchParams({ repository, sort: 'newest', limit: String(PAGE_SIZE) })}`),
+    view: bin => undoneDeletions(bin, Number(since)),
+    effect: bin => bin.manifests[0]?.since,
+  });
   return html`<${Action} label="Restore all …" title="Restore ${repository}" submitLabel="Restore" subject=${rows.map(row => [row.name, row.since])}
-    command=${(/** @type {Fields} */ fields) => undeleteCommand(request(fields))} run=${run} done=${done}>${(/** @type {Fields} */ { since }) => html`
+    command=${(/** @type {Fields} */ fields) => undeleteCommand(request(fields))} preview=${preview} run=${run} done=${done}>${(/** @type {Fields} */ { since }) => html`
     <label>Deletions to undo<select name="since"><option value="">All in the recycle bin</option>
       ${deletions.map(row => html`<option value=${row.since}>${row.tag || shortened(row.digest)} and all later ones</option>`)}</select></label>
     <p>The images and their tags are restored in all regions, including those on other pages or hidden by the filter.</p>

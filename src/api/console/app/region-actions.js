@@ -5,7 +5,7 @@ import { call } from './api.js';
 import { Action } from './dialog.js';
 import { Tolerance } from './tolerance.js';
 import { Warnings, withCode } from './ui.js';
-import { sh } from './words.js';
+import { list, sh } from './words.js';
 
 /**
  * @import { Fields } from './dialog.js'
@@ -24,6 +24,15 @@ export const regionPath = name => `/regions/${encodeURIComponent(name)}`;
  * @param {Status} status
  */
 const rolesOf = status => status.regions.map(({ name, role }) => [name, role]);
+
+/**
+ * The server's figures count every member, whether or not it responds.
+ * @param {Status} status
+ */
+function outageNote(status) {
+  const names = status.regions.filter(region => region.state === 'unreachable').map(region => region.name);
+  return names.length > 0 && html`<p class="warning">Unreachable now: ${list(names)}. The failure tolerance applies only while all regions work.</p>`;
+}
 
 /** @param {Props} props */
 function Drain({ region: { name, role }, done }) {
@@ -69,7 +78,7 @@ function EndMaintenance({ maintenance: { region, id, by }, done }) {
 }
 
 /** @param {Props} props */
-function PreferLeader({ region: { name, role }, status, done }) {
+function PreferLeader({ region: { name, role, state }, status, done }) {
   const preferred = status.preferred_leader;
   if (preferred === name) {
     return html`<${Action} label="Clear preferred leader" subject=${preferred} command="roadstead region prefer --none" done=${done}
@@ -77,7 +86,8 @@ function PreferLeader({ region: { name, role }, status, done }) {
   }
   return role !== 'learner' && html`<${Action} label="Prefer as leader …" title="Make ${name} the preferred leader" subject=${preferred}
     command=${sh`roadstead region prefer ${name}`} done=${done} run=${() => call('PUT', '/preferred-leader', { region: name }).then(() => null)}>
-    <p>Pushes are fastest near the leader.${preferred && ` This replaces the preference for ${preferred}.`}</p><//>`;
+    <p>Pushes are fastest near the leader.${preferred && ` This replaces the preference for ${preferred}.`}</p>
+    ${state === 'unreachable' && html`<p class="warning">${name} is unreachable, so it can lead only after it returns.</p>`}<//>`;
 }
 
 /** @param {Props} props */
@@ -91,7 +101,7 @@ function ChangeRole({ region: { name, role: current, becomes }, status, done }) 
   return html`<${Action} label="Change to ${role} …" title="Change ${name} to a ${role}" subject=${rolesOf(status)} done=${done}
     preview=${() => ({ load: () => change(true), view })} run=${run}
     command=${sh`roadstead region ${role === 'voter' ? 'promote' : 'demote'} ${name}`}>
-    <p>Voters and learners both store images. Only voters elect the leader.</p><//>`;
+    <p>Voters and learners both store images. Only voters elect the leader.</p>${outageNote(status)}<//>`;
 }
 
 /** @param {Props} props */
@@ -102,8 +112,12 @@ const SetLocation = ({ region: { name, place: current }, done }) => html`<${Acti
 
 /** @param {Removal} plan */
 function removalView(plan) {
-  const { name, refused, drain, waits_for: blockers } = plan;
+  const { name, state, refused, drain, waits_for: blockers } = plan;
   if (refused) return html`<p class="problem"><strong>${name} cannot be removed:</strong> ${withCode(refused)}</p>`;
+  if (state === 'unreachable') {
+    return html`<p class="problem"><strong>${name} is unreachable, so it cannot be drained.</strong> If it will not return, run the command below, which
+      ${' '}checks whether any image would be lost.</p>`;
+  }
   return html`${!drain ? html`<p class="problem"><strong>Drain ${name} first.</strong> A region can be removed once its drain is complete.</p>`
     : blockers.length > 0 && html`<p class="warning"><strong>The removal has to wait:</strong> ${withCode(blockers.join('; '))}.</p>`}
     <${Tolerance} change=${plan} /><${Warnings} of=${plan.warnings} />`;
@@ -119,7 +133,7 @@ function Remove({ region: { name, drain }, status, done }) {
     preview=${() => ({ load: () => call('GET', `${regionPath(name)}/removal`), view: removalView })} ready=${ready} run=${run}
     typed=${name} command=${sh`roadstead region remove ${name}`}>
     <p>The region leaves the cluster and its node shuts down. It can rejoin only as a new region.
-      ${status.region === name && ' This region serves the console, so continue in the console of another region afterward.'}</p><//>`;
+      ${status.region === name && ' This region serves the console, so continue in the console of another region afterward.'}</p>${outageNote(status)}<//>`;
 }
 
 /** @param {Props} props */

@@ -4,7 +4,7 @@ import { html } from './vendor/preact-htm.js';
 import { registryUrl, useLive } from './api.js';
 import { parseAttachedTag } from './attachments.js';
 import { Pager, usePage } from './pager.js';
-import { Answer, Command, Table, Time } from './ui.js';
+import { Answer, Command, Loading, Table, Time } from './ui.js';
 import { counted, duration, list, number, option, sh, short } from './words.js';
 
 /** @import { FoundImage, NameLookup, SearchResults } from './schemas.js' */
@@ -35,6 +35,9 @@ function referenceIn(pasted) {
   if (word === undefined) return pasted.trim();
   // Helm writes the `+` of a version as `_` in the tag.
   const version = word.startsWith('oci://') && after('--version')?.replaceAll('+', '_');
+  // Clients name the request's URL in their errors.
+  const url = /^https?:\/\/([^/]+)\/v2\/(.+)\/(?:manifests|blobs)\/([^/]+?):?$/.exec(word);
+  if (url) return `${url[1]}/${url[2]}${url[3].includes(':') ? '@' : ':'}${url[3]}`;
   return word.replace(/^[a-z-]+:\/\//, '').replace(/…$/, '') + (version ? `:${version}` : '');
 }
 
@@ -92,12 +95,19 @@ function matchesByBlob(image, text) {
 }
 
 /**
- * Explains a search that is complete and has no result.
- * @param {string} text
+ * Explains a search that is complete and has no result. Only its repository's bin lists a deleted tag whose image still exists.
+ * @param {{ text: string }} props
  */
-function noMatch(text) {
+function NoMatch({ text }) {
+  const [, repository, tag] = /^(?!sha\d+:)([^:@]+)(?::([^@]+)|@)/i.exec(text) ?? [];
+  /** @type {import('./api.js').Live<import('./schemas.js').Bin>} */
+  const bin = useLive(tag && `/bin?${new URLSearchParams({ repository, sort: 'newest', search: tag, limit: '1' })}`);
+  if (tag && !bin.data && !bin.problem) return Loading({ of: 'deleted tags' });
+  if (bin.data?.manifests.some(entry => entry.tags.length)) {
+    return html`<p>A deleted tag matches <strong class="response">${text}</strong>. It is
+      ${' '}<a href="#/images/${repository}?bin=${encodeURIComponent(tag)}">in the recycle bin</a>.</p>`;
+  }
   if (/^(cve|ghsa)-/i.test(text)) return html`<p>To search for a vulnerability, enter its complete ID, such as CVE-2021-44228.</p>`;
-  const [, repository] = /^(?!sha\d+:)([^:@]+)[:@]/i.exec(text) ?? [];
   const isShortDigest = /^([0-9a-f]{7,11}|sha\d+:[0-9a-f]{0,11})$/i.test(text);
   if (isShortDigest) return html`<p>No name matches. To search the digests of both images and layers, enter at least 12 digits.</p>`;
   return html`<p>No images that you can access match <strong class="response">${text}</strong>, including those in the recycle bin.
@@ -128,7 +138,7 @@ export function ImageSearch({ text }) {
     if (page.next) return html`<p>The search is not finished. Continue with the next page.</p>`;
     if (page.previous) return html`<p>The search is finished. Any matches are on the previous pages.</p>`;
     if (staleness != null) return html`<p>This region cannot tell whether an image matches. Search in another region.</p>`;
-    if (!cve) return noMatch(text);
+    if (!cve) return html`<${NoMatch} text=${text} />`;
     return html`<p>${oldestScan ? `No scan found ${cve} in the images that you can access.` : 'You can access no container image that could be searched.'}</p>`;
   };
   /** @param {SearchResults} results */

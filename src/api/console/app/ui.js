@@ -12,7 +12,7 @@ export const withCode = text => String(text ?? '').split(/`([^`]+)`/).map((part,
 
 export const Failure = ({ problem }) => problem && html`
   <div class="problem" role="alert"><strong>${withCode(problem.message)}</strong>${' '}
-    ${problem.next && html`<div class="next">${withCode(problem.next)}</div>`}</div>`;
+    ${problem.next && html`<div class=${problem.next.startsWith('`') ? '' : 'next'}>${withCode(problem.next)}</div>`}</div>`;
 
 export const Warnings = ({ of }) => of.map(warning => html`<p class="warning response">${withCode(warning)}</p>`);
 

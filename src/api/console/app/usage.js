@@ -56,7 +56,7 @@ function Prefixes() {
   return html`<${Answer} of=${live} what="usage">${told => html`
     ${told.is_counting && html`<p role="status">Content stored before the last upgrade is still being counted.</p>`}
     ${told.prefixes.length ? html`
-      <${Table} of="Usage" columns=${columns} rows=${told.prefixes.toSorted((one, other) => other.bytes - one.bytes)} id=${row => row.prefix} />
+      <${Table} stacked of="Usage" columns=${columns} rows=${told.prefixes.toSorted((one, other) => other.bytes - one.bytes)} id=${row => row.prefix} />
       ${told.last && html`<p class="quiet">Some prefixes are not shown. Use the command below to list them all.</p>`}
       <${Growth} prefix=${shown} />` : html`<p>No usage data for the prefixes that you administer.</p>`}`}<//>
     <${Command} text="roadstead usage">CLI equivalent:<//>`;
