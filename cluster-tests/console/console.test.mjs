@@ -448,6 +448,8 @@ test('a drill is seen while it runs, and its report is kept', async () => {
 test('a region is put out of service, and back, and roles change', async () => {
   await go('regions/us-east');
   await act('Maintenance …', { 'Maximum duration': '1' });
+  // The dialog stays open with a warning if an earlier test has left a sole replica in the region.
+  await page.keyboard.press('Escape');
   await go('drills');
   await page.getByRole('heading', { name: 'us-east is in maintenance' }).waitFor();
   await act('End now');
@@ -508,7 +510,7 @@ test('a region dies, and comes back, while the page is open', async () => {
   });
   await accessible(page);
   for (const [region, label, text] of [
-    ['ap-south', 'Remove …', 'ap-south is unreachable, so it cannot be drained'],
+    ['ap-south', 'Remove …', 'ap-south is unreachable, so its removal waits'],
     ['ap-south', 'Prefer as leader …', 'it can lead only after it returns'],
     ['us-east', 'Change to learner …', 'Unreachable now: ap-south.'],
   ]) {
@@ -606,10 +608,10 @@ test('the region that serves the page dies, and the page says what to do', async
   await login(there.page, 'admin', cluster.password);
   await there.page.getByRole('heading', { name: 'Cluster healthy' }).waitFor();
   await cluster.lose('ap-south');
-  await there.page.getByRole('alert').getByText('open the console in another region').waitFor();
+  await there.page.locator('.outage').getByRole('alert').getByText('open the console in another region').waitFor();
   await accessible(there.page);
   cluster.serve('ap-south');
-  await there.page.getByRole('alert').waitFor({ state: 'detached', timeout: 60_000 });
+  await there.page.getByRole('alert').first().waitFor({ state: 'detached', timeout: 60_000 });
   await there.page.getByRole('heading', { name: 'Cluster healthy' }).waitFor();
   assert.deepEqual(there.complaints, []);
   await there.close();

@@ -109,7 +109,7 @@ export function imageTests({ current, go, row, button, act }) {
       await page.getByText('A legal hold protects this image').waitFor();
       await open('image/gallery/guarded:dev');
       await showsBadges(page.locator('.badges'), ['blocked', 'unsigned']);
-      await page.getByText('Pulls are denied:').waitFor();
+      await page.getByText('Pulls are denied:', { exact: true }).waitFor();
 
       // The cluster tests cover scans and the reporting of pulls, which take long.
       await editResponses(page, '**/api/v1/repositories/gallery/chart?limit=50*', ({ tags: [tag] }) => {

@@ -365,7 +365,7 @@ test('a block by tag says so if the tag has moved since the preview', async () =
   await context.openAction('Block image …');
   await context.fill({ 'Digest, image ID': 'moved/app:v1', Reason: 'malware' });
   await context.button('Preview', dialog).click();
-  await dialog.getByText(digest).waitFor();
+  await dialog.getByText(digest.slice(0, 19)).first().waitFor();
   await cluster.image('moved/app', { tag: 'v1' });
   await dialog.locator('button.main').click();
   await dialog.getByText('moved/app:v1 now points to another image').waitFor();

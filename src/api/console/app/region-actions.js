@@ -114,12 +114,10 @@ const SetLocation = ({ region: { name, place: current }, done }) => html`<${Acti
 function removalView(plan) {
   const { name, state, refused, drain, waits_for: blockers } = plan;
   if (refused) return html`<p class="problem"><strong>${name} cannot be removed:</strong> ${withCode(refused)}</p>`;
-  if (state === 'unreachable') {
-    return html`<p class="problem"><strong>${name} is unreachable, so it cannot be drained.</strong> If it will not return, run the command below, which
-      ${' '}checks whether any image would be lost.</p>`;
-  }
   return html`${!drain ? html`<p class="problem"><strong>Drain ${name} first.</strong> A region can be removed once its drain is complete.</p>`
     : blockers.length > 0 && html`<p class="warning"><strong>The removal has to wait:</strong> ${withCode(blockers.join('; '))}.</p>`}
+    ${state === 'unreachable' && html`<p class="warning">${name} is unreachable, so its removal waits until it has been drained for 24 hours. To remove
+      ${' '}it sooner, check what would be lost with <code>${sh`roadstead region remove ${name} --force --dry-run`}</code>.</p>`}
     <${Tolerance} change=${plan} /><${Warnings} of=${plan.warnings} />`;
 }
 
