@@ -54,7 +54,7 @@ const Resume = ({ region: { name, role }, done }) => html`<${Action} label="Resu
 
 /** @param {Props} props */
 function SetMaintenance({ region: { name }, status, maintenance, done }) {
-  const outOfService = status.regions.filter(region => region.out_of_service).map(region => region.name);
+  const outOfService = status.regions.filter(region => region.out_of_service && region.name !== name).map(region => region.name);
   const run = (/** @type {Fields} */ { hours }) => call('PUT', '/maintenance', { region: name, seconds: 3600 * Number(hours) }).then(() => null);
   const names = maintenance ? { label: 'Extend maintenance …', title: `Extend the maintenance of ${name}` }
     : { label: 'Maintenance …', submitLabel: 'Start maintenance', title: `Put ${name} into maintenance` };
