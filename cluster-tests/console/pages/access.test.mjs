@@ -150,7 +150,7 @@ test("a grant shows the CLI's warning first, and is not saved if its effect has 
   assert.ok(stderr.includes(`warning: ${warning}\n`), stderr);
 });
 
-test('a preview shows the refusal of a change, and an older node does not prevent one', async () => {
+test('a preview shows the refusal of a change, and no access changes without a preview', async () => {
   const { dialog, page } = context;
   await addAccount('token', 'leaked', ['old/*:pull']);
   await go('access');
@@ -160,7 +160,11 @@ test('a preview shows the refusal of a change, and an older node does not preven
   await button('Cancel', dialog).click();
   await page.route('**/access-plan*', route => route.fulfill({ status: 404, json: { error: { code: 'UNKNOWN', message: 'no endpoint', next: '' } } }));
   await openAction('Ungrant …', row('Accounts', 'leaked'));
-  await dialog.getByText('The effect is unknown').waitFor();
+  await dialog.getByRole('alert').getByText('no endpoint').waitFor();
+  assert.ok(await dialog.locator('button.main').isDisabled());
+  assert.deepEqual(texts(await account('leaked')), ['old/*:pull']);
+  await page.unroute('**/access-plan*');
+  await button('Preview', dialog).click();
   await submit();
   await dialogClosed(page);
   assert.deepEqual(texts(await account('leaked')), []);

@@ -6,11 +6,9 @@ import { Time, Warnings } from './ui.js';
 import { list } from './words.js';
 
 /**
- * @import { Problem } from './api.js'
  * @import { ActionProps, Fields } from './dialog.js'
  * @import { AccessPlan, Grant } from './schemas.js'
  * @import { View } from './vendor/preact-htm.js'
- * @typedef {AccessPlan | null} Planned Null if the node is too old to plan changes.
  */
 
 /** @param {Grant} grant */
@@ -25,13 +23,12 @@ export function segment(name) {
   return encodeURIComponent(name);
 }
 
-/** @param {object} change @returns {Promise<Planned>} */
-const loadPlan = change => /** @type {Promise<AccessPlan>} */ (call('POST', '/access-plan?dry_run=true', change))
-  .catch((/** @type {Problem} */ problem) => problem.status === 404 && problem.code === 'UNKNOWN' ? null : Promise.reject(problem));
+/** @param {object} change @returns {Promise<AccessPlan>} */
+const loadPlan = change => call('POST', '/access-plan?dry_run=true', change);
 
 /**
  * Returns a text that is equal for two plans with the same effect. It omits expiries, which move with the time of the request.
- * @param {Planned} [plan]
+ * @param {AccessPlan} [plan]
  */
 const effectOf = plan => JSON.stringify(plan, (key, value) => key === 'expires_at_ms' ? Boolean(value) : value);
 
@@ -63,16 +60,15 @@ const lockoutWarning = patterns => patterns.length > 0 && html`<p class="warning
  * @param {object} options
  * @param {(fields: Fields) => object} options.change Returns the request body of the plan.
  * @param {(plan: AccessPlan, fields: Fields) => unknown} [options.describe]
- * @param {(fields: Fields, plan?: Planned) => Promise<View | null>} options.run
+ * @param {(fields: Fields, plan?: AccessPlan) => Promise<View | null>} options.run
  * @param {string} [options.typed] A word that confirms the change, even if it costs the user no permission.
- * @returns {Pick<ActionProps<Planned>, 'preview' | 'typed' | 'run'>}
+ * @returns {Pick<ActionProps<AccessPlan>, 'preview' | 'typed' | 'run'>}
  */
 export const planned = ({ change, describe, run, typed }) => ({
   preview: fields => ({
     load: () => loadPlan(change(fields)),
     effect: effectOf,
-    view: plan => plan ? html`${describe?.(plan, fields)}${Warnings({ of: plan.warnings })}${lockoutWarning(plan.lost_admin)}`
-      : html`<p class="warning">The effect is unknown, because an older node has responded. Check that you keep your own admin permission.</p>`,
+    view: plan => html`${describe?.(plan, fields)}${Warnings({ of: plan.warnings })}${lockoutWarning(plan.lost_admin)}`,
   }),
   typed: (_, plan) => typed ?? (plan?.lost_admin.length ? 'remove my admin' : undefined),
   run: (fields, { previewed }) => run(fields, previewed),

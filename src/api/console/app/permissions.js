@@ -8,7 +8,6 @@ import { Time } from './ui.js';
 import { commandOf, counted, option, sh } from './words.js';
 
 /**
- * @import { Planned } from './access-plan.js'
  * @import { ActionProps, Fields } from './dialog.js'
  * @import { AccessPlan, AllowedChanges, Grant, Group } from './schemas.js'
  * @typedef {{ kind: string, name: string, members?: string[] }} Grantee An account, or a group with the kind `group`.
@@ -27,7 +26,7 @@ const RIGHTS = {
 };
 const DAY_SECONDS = 86400;
 
-/** @param {ActionProps<Planned>} props */
+/** @param {ActionProps<AccessPlan>} props */
 const action = props => html`<${Action} ...${props} />`;
 
 /**
@@ -158,7 +157,7 @@ export const Grants = ({ grantee, grants, allowed, done }) => grants.length === 
 
 /** @param {{ group: Group, done: () => void }} props */
 export function MemberActions({ group: { name, members, grants }, done }) {
-  /** @param {'join' | 'leave'} verb @param {string} user @param {Planned} [plan] */
+  /** @param {'join' | 'leave'} verb @param {string} user @param {AccessPlan} [plan] */
   const remark = (verb, user, plan) => {
     if (!plan) return null;
     if (verb === 'join') return plan.was_member ? html`<p>${user} was already a member of ${name}.</p>` : null;
