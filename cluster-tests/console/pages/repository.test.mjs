@@ -169,14 +169,16 @@ test('the recycle bin is sorted across pages, filtered and refreshed', async () 
   await page.getByText('This repository has no images.').waitFor();
 });
 
-test('the recycle bin is listed by a node that rejects `sort`', async () => {
-  await push('earlier/app', 'v1');
-  await remove('earlier/app:v1');
-  const refusal = { status: 400, json: { error: { code: 'INVALID', message: 'unknown field `sort`', next: 'omit it' } } };
-  await context.page.route(/\/api\/v1\/bin\?.*sort=/, route => route.fulfill(refusal));
-  await go('images/earlier/app');
+test('a failure to list the recycle bin is shown as that failure, and ends with it', async () => {
+  await push('refused/app', 'v1');
+  await remove('refused/app:v1');
+  const { page } = context, refusal = { status: 400, json: { error: { code: 'INVALID', message: 'the test refused the bin', next: 'try again' } } };
+  await page.route('**/api/v1/bin?*', route => route.fulfill(refusal));
+  await go('images/refused/app');
+  await page.getByRole('alert').getByText(refusal.json.error.message).waitFor();
+  await page.unroute('**/api/v1/bin?*');
   await row('Recycle bin', 'v1').waitFor();
-  await context.page.getByText('cannot sort or filter').waitFor();
+  await page.getByLabel('Filter deleted images').waitFor();
 });
 
 test('Promote questions a host name, and refuses a blank, immutable or changed tag', async () => {

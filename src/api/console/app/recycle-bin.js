@@ -1,6 +1,6 @@
 // Lists what can be restored in one repository or in all, with the latest deletion first.
 
-import { html, useEffect, useState } from './vendor/preact-htm.js';
+import { html } from './vendor/preact-htm.js';
 import { SearchField, param } from './address.js';
 import { call } from './api.js';
 import { Restore, restoreResult, undeleteCommand } from './deletion.js';
@@ -26,16 +26,11 @@ const SEARCH = 'bin', PAGES = 'bin-page';
  * @param {string} [repository]
  */
 export function useRecycleBin(repository) {
-  const [isSorted, setSorted] = useState(true);
   const search = param(SEARCH);
-  const query = new URLSearchParams({ limit: String(PAGE_SIZE), ...repository && { repository }, ...isSorted && { sort: 'newest', search } });
+  const query = new URLSearchParams({ limit: String(PAGE_SIZE), ...repository && { repository }, sort: 'newest', search });
   /** @type {ReturnType<typeof usePage<Bin>>} */
   const page = usePage(`/bin?${query}`, repository ? REFRESH_INTERVAL_MS : ALL_BINS_INTERVAL_MS, PAGES);
-  // During a rolling upgrade, the request can reach a node of 0.8.0, which rejects `sort`.
-  useEffect(() => {
-    if (page.problem?.status === 400 && !page.previous) setSorted(false);
-  }, [page.problem]);
-  return { ...page, isSorted, search, isEmpty: !page.data?.manifests.length && !page.previous && !search };
+  return { ...page, search, isEmpty: !page.data?.manifests.length && !page.previous && !search };
 }
 
 /**
@@ -111,9 +106,8 @@ export function RecycleBin({ repository, page, done }) {
   const empty = page.previous ? 'No deleted images on this page.'
     : page.search ? html`No deleted images match <strong>${page.search}</strong>.` : 'The recycle bin is empty.';
   return html`<h2 id="recycle-bin">Recycle bin</h2>
-    ${page.isSorted ? html`<div class="row"><${SearchField} label="Filter deleted images" name=${SEARCH} pager=${PAGES}
-        placeholder=${repository ? 'Tag or digest' : 'Name or digest'} /></div>`
-      : page.data && html`<p class="quiet">This region runs an earlier release, which cannot sort or filter the recycle bin.</p>`}
+    <div class="row"><${SearchField} label="Filter deleted images" name=${SEARCH} pager=${PAGES}
+      placeholder=${repository ? 'Tag or digest' : 'Name or digest'} /></div>
     <${Answer} of=${page} what="recycle bin">${(/** @type {Bin} */ bin) =>
       bin.manifests.length ? html`<${Entries} repository=${repository} bin=${bin} done=${done} />` : html`<p>${empty}</p>`}<//>
     <${Pager} page=${page} of="the recycle bin" />
