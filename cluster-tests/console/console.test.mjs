@@ -652,10 +652,15 @@ test('a fourth region joins by what the page says, moves on the map, and leaves'
 });
 
 test('a drain that stops pushes shows its warning before and after it starts', async () => {
-  await cluster.api('POST', '/regions/us-east/drain', {});
   await go('regions/ap-south');
+  const previewed = page.waitForResponse('**/regions/ap-south/drain');
   await button('Drain …').click();
+  await previewed;
+  // The drain would stop pushes only since a colleague's drain, which its first preview did not include.
+  await cluster.api('POST', '/regions/us-east/drain', {});
   const dialog = page.getByRole('dialog'), warning = /pushes to \*.* would stop/;
+  await dialog.locator('button.main').click();
+  await dialog.getByRole('alert').getByText('the effect changed after the preview').waitFor();
   await dialog.locator('.preview').getByText(warning).waitFor();
   assert.equal((await cluster.api('GET', '/regions/ap-south')).drain, null);
   await dialog.locator('button.main').click();

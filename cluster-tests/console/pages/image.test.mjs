@@ -371,3 +371,16 @@ test('a block by tag says so if the tag has moved since the preview', async () =
   await dialog.getByText('moved/app:v1 now points to another image').waitFor();
   assert.ok((await cluster.api('GET', '/blocks')).blocks.some(block => block.digest === digest));
 });
+
+test('Unblock does not lift a block that a colleague has renewed since the preview', async () => {
+  const { dialog } = context;
+  const { digest } = await cluster.image('renewed/app', { tag: 'v1' });
+  await cluster.api('PUT', `/blocks/${digest}`, { reason: 'suspected' });
+  await go('image/renewed/app:v1');
+  await context.openAction('Unblock …');
+  await dialog.getByText('Affected images').waitFor();
+  await cluster.api('PUT', `/blocks/${digest}`, { reason: 'confirmed' });
+  await dialog.locator('button.main').click();
+  await dialog.getByRole('alert').getByText('the effect changed after the preview').waitFor();
+  assert.ok((await cluster.api('GET', '/blocks')).blocks.some(block => block.digest === digest));
+});

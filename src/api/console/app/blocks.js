@@ -71,13 +71,15 @@ export function BlockImage({ digest, block, done }) {
 /** @param {{ block: Block, done: () => void }} props */
 function Unblock({ block, done }) {
   const path = pathOf(block.digest);
+  // The notes name the block's author and reason.
+  const preview = () => ({ load: () => call('GET', path), view: affected, effect: (/** @type {BlockPreview} */ found) => found.notes });
   const run = async () => {
     const { pending_regions: pending } = /** @type {BlockChangeWithEffects} */ (await call('DELETE', path));
     return pending.length ? html`<p>The block was lifted.</p>
       <p class="warning">${list(pending)} did not confirm the change, and may refuse the image until reconnected.</p>` : null;
   };
   return html`<${Action} danger label="Unblock …" title="Lift the block of ${short(block.digest)}" subject=${block} run=${run} done=${done}
-    command=${sh`roadstead image unblock ${block.digest}`} preview=${() => ({ load: () => call('GET', path), view: affected })}>
+    command=${sh`roadstead image unblock ${block.digest}`} preview=${preview}>
     <p>${block.by} placed this block with the reason <strong>${block.reason}</strong></p>
     <p>Clients can pull these images again, unless another block or a policy refuses them.</p><//>`;
 }

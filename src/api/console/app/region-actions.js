@@ -34,11 +34,18 @@ function outageNote(status) {
   return names.length > 0 && html`<p class="warning">Unreachable now: ${list(names)}. The failure tolerance applies only while all regions work.</p>`;
 }
 
+/**
+ * Omits the counts in warnings, which change with every push.
+ * @param {Omit<RegionChanged, 'region'>} change
+ */
+const effectOf = ({ voters, failure_tolerance: tolerance, data_regions: dataRegions, warnings }) =>
+  [voters, tolerance, dataRegions, warnings.map(warning => warning.replaceAll(/\b[\d.,]+\b/g, ''))];
+
 /** @param {Props} props */
 function Drain({ region: { name, role }, done }) {
   /** @type {(isDryRun?: true) => Promise<RegionChanged>} */
   const drain = isDryRun => call('POST', `${regionPath(name)}/drain`, { grace_seconds: 60 * GRACE_MINUTES, dry_run: isDryRun });
-  const preview = () => ({ load: () => drain(true), view: (/** @type {RegionChanged} */ { warnings }) => Warnings({ of: warnings }) });
+  const preview = () => ({ load: () => drain(true), effect: effectOf, view: (/** @type {RegionChanged} */ { warnings }) => Warnings({ of: warnings }) });
   const run = () => drain().then(() => html`<p>The drain of ${name} has started. The region's page shows its progress.</p>`);
   return html`<${Action} label="Drain …" title="Drain ${name}" subject=${role} preview=${preview} run=${run} done=${done}
     command=${sh`roadstead region drain ${name} --grace ${GRACE_MINUTES}m`}>
@@ -99,7 +106,7 @@ function ChangeRole({ region: { name, role: current, becomes }, status, done }) 
   const run = async () => html`<p>${name} is becoming a ${role}. The region's page shows when the change is complete.</p>
     <${Tolerance} change=${await change()} />`;
   return html`<${Action} label="Change to ${role} …" title="Change ${name} to a ${role}" subject=${rolesOf(status)} done=${done}
-    preview=${() => ({ load: () => change(true), view })} run=${run}
+    preview=${() => ({ load: () => change(true), view, effect: effectOf })} run=${run}
     command=${sh`roadstead region ${role === 'voter' ? 'promote' : 'demote'} ${name}`}>
     <p>Voters and learners both store images. Only voters elect the leader.</p>${outageNote(status)}<//>`;
 }
@@ -128,7 +135,7 @@ function Remove({ region: { name, drain }, status, done }) {
   const run = async () => html`<p>The removal of ${name} has started, and cannot be canceled.</p>
     <${Tolerance} change=${await call('DELETE', regionPath(name))} /><p><a href="#/regions">View all regions</a></p>`;
   return html`<${Action} danger label="Remove …" title="Permanently remove ${name}" subject=${[Boolean(drain), rolesOf(status)]} done=${done}
-    preview=${() => ({ load: () => call('GET', `${regionPath(name)}/removal`), view: removalView })} ready=${ready} run=${run}
+    preview=${() => ({ load: () => call('GET', `${regionPath(name)}/removal`), view: removalView, effect: effectOf })} ready=${ready} run=${run}
     typed=${name} command=${sh`roadstead region remove ${name}`}>
     <p>The region leaves the cluster and its node shuts down. It can rejoin only as a new region.
       ${status.region === name && ' This region serves the console, so continue in the console of another region afterward.'}</p>${outageNote(status)}<//>`;
