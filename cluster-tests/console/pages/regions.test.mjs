@@ -48,7 +48,7 @@ testAction('resume', {
   stored: async () => assert.equal((await member(SECOND)).drain, null),
 });
 
-test('an open dialog stays a drain when somebody else drains the region, and a finished drain is complete', async t => {
+test('an open dialog stays a drain when another user drains the region, and a finished drain is complete', async t => {
   const { page, dialog } = context;
   await go(`regions/${SECOND}`);
   await openAction('Drain …');

@@ -599,7 +599,7 @@ impl Drill<'_> {
         if self.client.send(AbortDrill { id, query }).await.is_ok() {
             return Ok(());
         }
-        // The request also fails if somebody else has ended the drill. Only then does it have a report.
+        // The request also fails if another client has ended the drill. In that case, a report exists.
         let query = ScenariosQuery::ALL;
         if let Ok(drills) = self.client.send(ListDrills { query }).await
             && drills

@@ -45,7 +45,7 @@ impl<'a> DigestStart<'a> {
         })
     }
 
-    /// Returns the matching blobs that any manifest references, whoever may pull it. Requires
+    /// Returns the matching blobs that any manifest references, without checking permissions. Requires
     /// `identifies_blobs`, which keeps their number small.
     pub(super) fn referenced_blobs(&self, view: &View) -> io::Result<Vec<Digest>> {
         let mut blobs = Vec::new();
