@@ -59,6 +59,8 @@ test('an open dialog stays a drain when another user drains the region, and a fi
   await dialog.locator('.outdated').waitFor();
   assert.equal(await dialog.getByRole('heading').textContent(), `Drain ${SECOND}`);
   await dialog.locator('button.main').click();
+  await dialog.getByRole('alert').getByText('the effect changed after the preview').waitFor();
+  await dialog.locator('button.main').click();
   await button('Close', dialog).click();
   assert.notEqual((await member(SECOND)).drain, null);
   await heading('Drain complete').waitFor();

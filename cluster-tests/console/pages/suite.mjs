@@ -101,6 +101,8 @@ export function suite(start = cluster => cluster.begin()) {
         await prepare?.(t);
         await page.setViewportSize(NARROW);
         await context.go(typeof path === 'function' ? path() : path);
+        // The page still has the status from before `prepare`, which a dialog would rightly report as a change.
+        if (prepare) await page.reload();
         await context.openAction(label, within?.());
         await context.fill(fields);
         const values = () => dialog.locator('form').evaluate(form => [...new FormData(form)]);

@@ -35,17 +35,19 @@ function outageNote(status) {
 }
 
 /**
- * Omits the counts in warnings, which change with every push.
- * @param {Omit<RegionChanged, 'region'>} change
+ * Omits the counts, which change with every push.
+ * @param {{ warnings: string[] }} change
  */
-const effectOf = ({ voters, failure_tolerance: tolerance, data_regions: dataRegions, warnings }) =>
-  [voters, tolerance, dataRegions, warnings.map(warning => warning.replaceAll(/\b[\d.,]+\b/g, ''))];
+const warningsOf = ({ warnings }) => warnings.map(warning => warning.replaceAll(/\b[\d.,]+\b/g, ''));
+
+/** @param {Omit<RegionChanged, 'region'>} change */
+const effectOf = change => [change.voters, change.failure_tolerance, change.data_regions, warningsOf(change)];
 
 /** @param {Props} props */
 function Drain({ region: { name, role }, done }) {
   /** @type {(isDryRun?: true) => Promise<RegionChanged>} */
   const drain = isDryRun => call('POST', `${regionPath(name)}/drain`, { grace_seconds: 60 * GRACE_MINUTES, dry_run: isDryRun });
-  const preview = () => ({ load: () => drain(true), effect: effectOf, view: (/** @type {RegionChanged} */ { warnings }) => Warnings({ of: warnings }) });
+  const preview = () => ({ load: () => drain(true), effect: warningsOf, view: (/** @type {RegionChanged} */ { warnings }) => Warnings({ of: warnings }) });
   const run = () => drain().then(() => html`<p>The drain of ${name} has started. The region's page shows its progress.</p>`);
   return html`<${Action} label="Drain …" title="Drain ${name}" subject=${role} preview=${preview} run=${run} done=${done}
     command=${sh`roadstead region drain ${name} --grace ${GRACE_MINUTES}m`}>
